@@ -13,7 +13,7 @@ rm -rf dist build
 npm run --silent build
 npm run --silent check
 # The dashboard's scripts are checked with the same tools. They are served as one, so a function may be used in another file.
-assets=../../crates/server/src/dashboard/assets
+assets=../../crates/dashboard/src/assets
 npx biome lint --error-on-warnings --skip=correctness/noUnusedVariables "$assets"/*.js
 npx tsc --project "$assets"
 npx tsc --project tsconfig.test.json

@@ -1,13 +1,15 @@
 //! A cluster of real `revolve server` processes on loopback, each with its own data folder and log.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Output};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::Write as _,
+    net::SocketAddr,
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    process::{Command, ExitStatus, Output},
+    time::{Duration, Instant},
+};
 
 use client::{Client, Options, v1};
 use nix::sys::signal::Signal;
@@ -15,10 +17,15 @@ use secrecy::SecretString;
 use tempfile::TempDir;
 use tls::Kind;
 
-use crate::answer::granted;
-use crate::certificates::Authorities;
-use crate::network::{Network, Wiring};
-use crate::{Child, bad_disk, eventually, false_clock, power, surroundings};
+use crate::{
+    Child,
+    answer::granted,
+    bad_disk,
+    certificates::Authorities,
+    eventually, false_clock,
+    network::{Network, Wiring},
+    power, surroundings,
+};
 
 /// How long a cluster may take to elect a leader and answer, on a busy machine.
 pub const FORMED_WITHIN: Duration = Duration::from_secs(120);
@@ -33,7 +40,7 @@ const UNANSWERED: i32 = 3;
 /// Before a command that was not answered is typed again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// What the nodes log.
-const LOG: &str = "info,openraft=warn,server=debug,cluster=debug,workers=debug,provider=debug";
+const LOG: &str = "info,openraft=warn,server=debug,node=debug,http_api=debug,dashboard=debug,cluster=debug,workers=debug,provider=debug";
 /// What they log where leaks are looked for: each step of Raft too, of which there are very many.
 const LOUD: &str = "debug,h2=warn,hyper=warn,tower=warn";
 

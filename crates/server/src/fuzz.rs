@@ -1,8 +1,9 @@
 //! Entry points for the fuzz targets in `fuzz/`. Each must return for any input. The tests below run them briefly.
 
+use node::{auth::bearer_token::BearerToken, config::Config, join::JoinToken};
 use secrecy::ExposeSecret as _;
 
-use crate::{auth::bearer_token::BearerToken, config::Config, join::JoinToken, restore::consumer_file};
+use crate::restore::consumer_file;
 
 /// Panics if the token parses but does not round-trip to the same text.
 pub fn bearer(text: &str) {
@@ -19,7 +20,7 @@ pub fn join_token(text: &str) {
 }
 
 pub fn key_set(text: &str) {
-    if let Some(keys) = crate::auth::key_set::KeySet::parse(text.as_bytes()) {
+    if let Some(keys) = node::service::exchange::key_set::KeySet::parse(text.as_bytes()) {
         assert!(!keys.refresh_after.is_zero(), "an endpoint could make nodes poll it without a pause");
     }
 }
@@ -41,13 +42,13 @@ pub fn consumer_file(text: &str) {
 /// Panics if a period parsed for the audit page does not end after it starts.
 pub fn period(text: &str) {
     let (now, zone) = (model::time::Time(1_800_000_000_000), jiff::tz::TimeZone::UTC);
-    if let Ok(period) = crate::dashboard::Period::parse(text, now, &zone) {
+    if let Ok(period) = dashboard::Period::parse(text, now, &zone) {
         assert!(period.from < period.until);
     }
 }
 
 pub fn scim_filter(text: &str) {
-    if let Ok(filter) = crate::transport::http::scim::filter::Filter::parse(text) {
+    if let Ok(filter) = http_api::scim::filter::Filter::parse(text) {
         let user = model::access::directory::DirectoryUser::new("id".to_owned(), text.to_owned());
         filter.matches(&model::State::default(), &user);
     }
@@ -55,11 +56,11 @@ pub fn scim_filter(text: &str) {
 
 /// Panics if the text verifies as a receipt against a key that never signed one.
 pub fn task_receipt(text: &str) {
-    let mut keys = crate::evidence::task_receipt::TrustedKeys::default();
+    let mut keys = node::evidence::task_receipt::TrustedKeys::default();
     let set =
         r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
     assert_eq!(keys.add_set(set), Ok(()));
-    assert!(crate::evidence::task_receipt::verify(text, &keys).is_err());
+    assert!(node::evidence::task_receipt::verify(text, &keys).is_err());
     let _ = keys.add_set(text);
 }
 

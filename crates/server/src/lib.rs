@@ -1,37 +1,24 @@
-//! A Revolve node: configuration, authentication, services, reconcilers and dashboard. It authorizes calls and audits
-//! refusals. The `model` crate makes the decisions, and `workers` acts on targets.
+//! Assembles a running node from the `node` crate, the HTTP API and the dashboard, and serves them on the client port.
+//! It also creates and restores a node's data directory.
 
-mod auth;
 mod boot;
-pub mod config;
-pub mod consensus;
-mod dashboard;
-mod error;
-pub mod evidence;
-mod files;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
-pub mod join;
-pub mod keys;
-pub mod logs;
-pub mod pki;
-pub mod reconcile;
+mod grpc;
+mod health;
 pub mod restore;
-mod service;
-#[cfg(test)]
-mod testing;
-pub mod time_zones;
-mod trace;
-mod transport;
-pub mod version;
 
-pub use auth::claims;
+pub use ::node::{
+    auth::claims,
+    config, evidence,
+    files::{owner, text},
+    join, keys, ledger_file, logs, pki, time_zones, version,
+};
 pub use boot::{init, node};
 pub use cluster::trace::TARGET as TRACE_TARGET;
-pub use files::{owner, text};
 #[cfg(test)]
 use providers as _;
-pub use restore::{consumer_file, ledger_file};
+pub use restore::consumer_file;
 
 /// The backup file format.
 pub mod backup {

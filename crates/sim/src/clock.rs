@@ -11,7 +11,7 @@ use std::{
 use cluster::sim::time;
 use futures::future::BoxFuture;
 use model::time::Time;
-use server::reconcile::runtime::Runtime;
+use node::reconcile::runtime::Runtime;
 
 /// When every world begins.
 pub(crate) const START: Time = Time(1_800_000_000_000);

@@ -10,7 +10,7 @@ use model::{
     command::{AddDataKey, Command},
     process::attempt::StepOutcome,
 };
-use server::reconcile::{StepExecutor, task};
+use node::reconcile::{StepExecutor, task};
 use workers::{remote::RemoteTools, steps};
 
 use crate::{

@@ -22,7 +22,7 @@ use model::{
     outcome::Outcome,
     time::Time,
 };
-use server::{
+use node::{
     consensus::{ClusterView, Consensus, ConsensusError},
     reconcile::{self, Context},
 };

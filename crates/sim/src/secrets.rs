@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use model::{State, resource::credential::Version, sealed::Ciphertext};
+use node::{keys::KeyError, reconcile::task::Secrets};
 use provider_sdk::Login;
 use secrecy::{ExposeSecret, SecretString};
-use server::{keys::KeyError, reconcile::task::Secrets};
 use workers::{Seal, seal::SealError};
 
 pub(crate) type Secret = u64;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cluster::Cluster;
 use model::{State, name::NodeId};
+use node::{config::Config, keys::Keyring, pki::client_port::ClientPortTls};
 use provider_sdk::NodeSettings;
 use workers::{
     RealTools, RootKey, Tools,
@@ -12,7 +13,6 @@ use workers::{
 use zeroize::Zeroizing;
 
 use super::error::ServerError;
-use crate::{config::Config, keys::Keyring, pki::client_port::ClientPortTls};
 
 /// The key derivation label of the peer port.
 const PEER_TLS: &str = "peer-tls";

@@ -3,12 +3,12 @@
 use std::{io, net::SocketAddr};
 
 use cluster::StartError;
+use node::{
+    auth::bootstrap_token::BootstrapTokenError, config::ConfigError, keys::root_key_files::RootKeyFileError,
+};
 use tls::TlsError;
 
 use super::join::JoinError;
-use crate::{
-    auth::bootstrap_token::BootstrapTokenError, config::ConfigError, keys::root_key_files::RootKeyFileError,
-};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {

@@ -12,16 +12,16 @@ use std::{
 };
 
 use model::{cluster::key::RootKeyId, name::TokenName};
-use secrecy::ExposeSecret as _;
-use workers::{RootKey, root_key::RootKeyError};
-
-use super::join::peers;
-use crate::{
+use node::{
     auth::bearer_token::BearerToken,
     files::{create_new, create_whole, owner::make_for_owner},
     join::Assignment,
     pki::{IssuedFiles, PkiError, issue_files},
 };
+use secrecy::ExposeSecret as _;
+use workers::{RootKey, root_key::RootKeyError};
+
+use super::join::peers;
 
 /// File name of the root key in the cluster directory.
 pub const ROOT_KEY_FILE: &str = "root.key";
@@ -229,9 +229,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use model::name::NodeId;
+    use node::config::{ClientTls, Config};
 
     use super::*;
-    use crate::config::{ClientTls, Config};
 
     fn plan(folder: &Path) -> Plan {
         Plan { folder: folder.join("cluster"), nodes: Addresses::loopback(3, 7_800) }

@@ -3,6 +3,11 @@
 use std::{collections::BTreeMap, error::Error, fs, io, path::Path, time::Duration};
 
 use api::v1::join_service_client::JoinServiceClient;
+use node::{
+    config::{ClientTls, Config, JoinedNode},
+    join::{Assignment, JoinRequestError, JoinToken, SignedRequest},
+    pki::{EndpointError, TemporaryCertificate, TlsOptions, client_endpoint},
+};
 use secrecy::ExposeSecret as _;
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -11,12 +16,6 @@ use tonic::{
 };
 use workers::RootKey;
 use zeroize::Zeroizing;
-
-use crate::{
-    config::{ClientTls, Config, JoinedNode},
-    join::{Assignment, JoinRequestError, JoinToken, SignedRequest},
-    pki::{EndpointError, TemporaryCertificate, TlsOptions, client_endpoint},
-};
 
 /// Pause between rounds of join attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

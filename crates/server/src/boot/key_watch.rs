@@ -9,11 +9,11 @@ use model::{
     cluster::key::{DataKey, RootKeyId},
     command::AnnounceKeys,
 };
+use node::keys::root_key_files::RootKeyFiles;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::context::NodeContext;
-use crate::keys::root_key_files::RootKeyFiles;
 
 /// How often the files are checked and a failed announcement is retried.
 const CHECK: Duration = Duration::from_secs(1);
@@ -119,7 +119,7 @@ fn can_announce(node: &NodeContext, state: &State) -> bool {
         state
             .nodes()
             .get(id)
-            .is_some_and(|node| node.version.split('+').next() == Some(crate::version::RELEASE))
+            .is_some_and(|node| node.version.split('+').next() == Some(node::version::RELEASE))
     };
     status.leader.is_some() && status.members.keys().all(is_current)
 }

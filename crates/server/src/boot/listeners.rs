@@ -2,10 +2,10 @@
 
 use std::{io, net::SocketAddr};
 
+use node::config::Config;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::error::ServerError;
-use crate::config::Config;
 
 #[derive(Debug)]
 pub struct Listeners {

@@ -6,6 +6,20 @@ pub use cluster::StartError;
 use cluster::{Cluster, StateCheck};
 use futures::future::BoxFuture;
 use model::{State, command::AnnounceNode, name::NodeId};
+use node::{
+    auth::{authenticator::ANONYMOUS, bootstrap_token::BootstrapToken, refusals::Refusals},
+    config::{Config, ConfigError},
+    keys::{Keyring, root_key_files::RootKeyFiles},
+    pki::client_port::ClientPortTls,
+    reconcile,
+    reconcile::{NodeExecutor, runtime::TokioRuntime},
+    service::{
+        context::{NodeInfo, ServiceContext},
+        exchange::{key_reader::NodeFiles, key_refresh},
+        limits::Limits,
+    },
+    time_zones::NewestTimeZones,
+};
 use provider_sdk::http::guard::Reach;
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
@@ -23,22 +37,7 @@ pub use super::{
     error::ServerError,
     listeners::{Listeners, reserve},
 };
-use crate::{
-    auth::{
-        authenticator::ANONYMOUS, bootstrap_token::BootstrapToken, key_reader::NodeFiles, key_refresh,
-        refusals::Refusals,
-    },
-    config::{Config, ConfigError},
-    keys::{Keyring, root_key_files::RootKeyFiles},
-    pki::client_port::ClientPortTls,
-    reconcile::{self, NodeExecutor, runtime::TokioRuntime},
-    service::{
-        context::{NodeInfo, ServiceContext},
-        limits::Limits,
-    },
-    time_zones::NewestTimeZones,
-    transport::{grpc, health},
-};
+use crate::{grpc, health};
 
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1_024;
@@ -241,7 +240,7 @@ async fn announce(node: Arc<NodeContext>, shutdown: CancellationToken) {
     let command = AnnounceNode {
         id: node.node,
         client_address: listen.advertise.clone().unwrap_or_else(|| listen.client.to_string()),
-        version: crate::version::current().to_owned(),
+        version: node::version::current().to_owned(),
     };
     while !shutdown.is_cancelled() {
         match node.cluster.propose(node.actor(), command.clone().into()).await {

@@ -3,7 +3,6 @@
 //! of the first node of a new cluster.
 
 pub mod consumer_file;
-pub mod ledger_file;
 mod records;
 
 use std::{
@@ -19,16 +18,14 @@ use model::{
     table::{LoadError, Record},
     time::Time,
 };
+use node::files::owner::make_for_owner;
+pub use node::ledger_file;
+pub use records::ConsumerRecord;
+use records::Records;
 use workers::{
     DataKey, RootKey,
     backup::{BackupError, BackupInfo, Reader},
 };
-
-use records::Records;
-
-use crate::files::owner::make_for_owner;
-
-pub use records::ConsumerRecord;
 
 /// Revisions that are skipped after an accepted loss, so that no revision is given to two events.
 const GAP: u64 = 1_000_000;

@@ -6,16 +6,16 @@ use model::{
     ledger::LedgerEntry,
     time::Span,
 };
+use node::{
+    consensus::{Consensus as _, Operations as _},
+    keys::Keyring,
+    testing::{FakeCluster, declare},
+};
 use serde_json::json;
 use workers::backup::Writer;
 use zeroize::Zeroizing;
 
 use super::*;
-use crate::{
-    consensus::{Consensus as _, Operations as _},
-    keys::Keyring,
-    testing::{FakeCluster, declare},
-};
 
 /// A cluster with credentials, and a directory for backups and ledgers.
 struct Scene {

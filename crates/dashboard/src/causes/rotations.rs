@@ -1,0 +1,165 @@
+//! Groups stopped and failing rotations by target and failure class, and summarizes the healthy ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{
+    finding::Kind,
+    name::{RotationId, TargetName},
+    process::{
+        attempt::{FailureClass, Job},
+        rotation::{Rotation, Stage},
+    },
+    time::{Span, Time},
+};
+
+use super::{Cause, Item, Key, Remedy, Search, Urgency, around, counted, selected};
+use crate::{changes::Change, rotations::progress::next_stage};
+
+const LATELY: Span = Span::days(1);
+
+/// A summary of the rotations that are neither stopped nor failing.
+#[derive(Default)]
+pub(crate) struct Activity {
+    /// Rotations that are running a step or waiting for a consumer, a job or a person, oldest first.
+    pub(crate) moving: Vec<RotationId>,
+    /// The number of rotations that are only waiting for their overlap to end, and the earliest such end.
+    pub(crate) overlapping: usize,
+    pub(crate) next_end: Option<Time>,
+    /// This count and the next cover the rotations that started in the last 24 hours.
+    pub(crate) settled: usize,
+    pub(crate) aborted: usize,
+}
+
+/// Why a rotation is stopped or failing.
+#[derive(Clone, Copy)]
+enum Trouble<'a> {
+    Target(&'a TargetName, FailureClass),
+    Store(&'a TargetName),
+    Overlap,
+    OldLoginWorks(&'a TargetName),
+}
+
+pub(super) fn causes(scope: Search<'_>, awaited: &BTreeSet<u64>) -> (Vec<Cause>, Activity) {
+    let Search { state, selector, now } = scope;
+    let (mut causes, mut activity) = (BTreeMap::<Key, (Trouble<'_>, Cause)>::new(), Activity::default());
+    for job in state.open_jobs() {
+        let Job::Rotation(id) = job else { continue };
+        let Some(row) = state.rotations().get(&id) else { continue };
+        let Some(identity) = selected(state, selector, &row.credential) else { continue };
+        let Some(credential) = state.credentials().get(&row.credential) else { continue };
+        let is_stopped = row.stage == Stage::Quarantined;
+        if !is_stopped && row.progress.retry.last.is_none() {
+            activity.add(row, awaited);
+            continue;
+        }
+        let kind = if is_stopped { Kind::RotationQuarantined } else { Kind::RotationFailing };
+        let problem = Trouble::of(row, &credential.target);
+        let key = Key { severity: kind.severity(), urgency: Urgency::Other, kind, label: problem.label() };
+        let new = || (problem, Cause::new(key.clone(), problem.advice(is_stopped)));
+        let (_, cause) = causes.entry(key.clone()).or_insert_with(new);
+        cause.add(row.last_moved(), std::slice::from_ref(&identity.owner), || Item {
+            object: format!("rotation/{id}"),
+            related: around(state, &row.credential),
+            text: describe(row, credential.current.is_some()),
+            remedies: is_stopped.then(|| Remedy::new(Change::Retry, id)).into_iter().collect(),
+            ..Item::default()
+        });
+    }
+    let recent = state.rotations().values().rev().take_while(|row| now.since(row.started) <= LATELY);
+    for row in
+        recent.filter(|row| selector.is_empty() || selected(state, selector, &row.credential).is_some())
+    {
+        activity.settled += usize::from(row.stage == Stage::Settled);
+        activity.aborted += usize::from(row.stage == Stage::Aborted);
+    }
+    let titled = causes.into_values().map(|(problem, cause)| {
+        let status = match (cause.kind() == Kind::RotationQuarantined, cause.total) {
+            (true, _) => "stopped",
+            (false, 1) => "is failing",
+            (false, _) => "are failing",
+        };
+        let title = format!("{}: {} {status}", problem.title(), counted(cause.total, "rotation"));
+        Cause { title, target: problem.target().cloned(), ..cause }
+    });
+    (titled.collect(), activity)
+}
+
+impl Activity {
+    fn add(&mut self, row: &Rotation, awaited: &BTreeSet<u64>) {
+        let is_awaited = row.published_revision.is_some_and(|revision| awaited.contains(&revision));
+        if row.stage == Stage::Drain && !is_awaited && row.job_wait_until.is_none() && row.used_by.is_empty()
+        {
+            self.overlapping += 1;
+            self.next_end = self.next_end.into_iter().chain(row.drain_until).min();
+        } else {
+            self.moving.push(row.id);
+        }
+    }
+}
+
+impl<'a> Trouble<'a> {
+    fn of(row: &Rotation, target: &'a TargetName) -> Self {
+        match (&row.progress.retry.last, next_stage(row)) {
+            (_, Stage::Drain) if row.stage == Stage::Quarantined => Self::Overlap,
+            (Some(_), Stage::Publish) => Self::Store(target),
+            (Some(failure), _) => Self::Target(target, failure.class),
+            (None, _) => Self::OldLoginWorks(target),
+        }
+    }
+
+    const fn target(self) -> Option<&'a TargetName> {
+        match self {
+            Self::Target(name, _) | Self::OldLoginWorks(name) => Some(name),
+            Self::Store(_) | Self::Overlap => None,
+        }
+    }
+
+    fn label(self) -> String {
+        match self {
+            Self::Target(name, class) => format!("{name}-{}", class.as_str()),
+            Self::Store(name) => format!("{name}-store"),
+            Self::Overlap => "overlap".to_owned(),
+            Self::OldLoginWorks(name) => format!("{name}-old-login"),
+        }
+    }
+
+    fn title(self) -> String {
+        match self {
+            Self::Target(name, FailureClass::WrongCredential) => {
+                format!("`{name}` refuses Revolve's administrative login")
+            }
+            Self::Target(name, FailureClass::RejectedByTarget) => format!("`{name}` rejects the change"),
+            Self::Target(name, FailureClass::Unreachable) => format!("`{name}` cannot be reached"),
+            Self::Target(name, FailureClass::Retryable) => format!("Attempts at `{name}` fail"),
+            Self::Target(name, FailureClass::Permanent) => format!("The change cannot be made at `{name}`"),
+            Self::Store(name) => format!("New logins of `{name}` cannot be written to their store"),
+            Self::Overlap => "The overlap ran out before all consumers had moved".to_owned(),
+            Self::OldLoginWorks(name) => format!("`{name}` still accepts old logins"),
+        }
+    }
+
+    const fn advice(self, is_stopped: bool) -> &'static str {
+        match self {
+            _ if !is_stopped => "Revolve tries again by itself. Mend what the error names.",
+            Self::Target(_, FailureClass::WrongCredential) => {
+                "A stopped rotation waits for a person. Make that login work again at the target, or apply the target with a new \
+                 secret; then retry."
+            }
+            Self::Target(..) | Self::Store(_) | Self::OldLoginWorks(_) => {
+                "A stopped rotation waits for a person. Mend what the error names, then retry."
+            }
+            Self::Overlap => {
+                "The old version has not been ended. Get the consumers to answer, or waive their answers; a retry starts the overlap again."
+            }
+        }
+    }
+}
+
+fn describe(row: &Rotation, has_login: bool) -> String {
+    let reason = match &row.progress.retry.last {
+        Some(failure) => failure.message.as_str(),
+        None => row.history.last().map_or("", |last| last.note.as_str()),
+    };
+    let login = if has_login { "" } else { ", which has no login meanwhile" };
+    format!("“{reason}” in `{}` of `{}`{login}.", next_stage(row).as_str(), row.credential)
+}

@@ -1,0 +1,404 @@
+//! The dashboard's forms and their handlers. Each form makes the same call as the CLI, requires the same reason and is
+//! audited the same way.
+
+mod many;
+mod offer;
+mod refusal;
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use api::{
+    document::{Span, Tone},
+    resource::Kind,
+    v1,
+};
+use axum::{
+    extract::Path,
+    http::StatusCode,
+    response::{IntoResponse as _, Redirect},
+};
+use http_api::problem::Problem;
+pub(super) use many::{MOST_AT_ONCE, for_ticked, many, report};
+use maud::{Markup, html};
+use model::feed::event::ReasonCode;
+use node::auth::permission::Action;
+pub(super) use offer::{is_offered, is_within_limits};
+use v1::{admin_service_server::AdminService as _, revocation_subject::Subject};
+
+use crate::{
+    HOME,
+    components::{badge, field, prose, resource, table},
+    layout::{Page, PageError, page},
+    request::{Form, PageRequest},
+};
+
+/// The revocation reason codes that the form offers.
+const CODES: [ReasonCode; 4] = [
+    ReasonCode::KeyCompromise,
+    ReasonCode::CessationOfOperation,
+    ReasonCode::AffiliationChanged,
+    ReasonCode::Hold,
+];
+
+macro_rules! changes {
+    ($($change:ident = $path:literal, $label:literal, $action:ident, $asks:expr;)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(super) enum Change { $($change,)* }
+
+        impl Change {
+            #[cfg(test)]
+            const ALL: &'static [Self] = &[$(Self::$change,)*];
+
+            pub(super) fn named(path: &str) -> Option<Self> {
+                match path { $($path => Some(Self::$change),)* _ => None }
+            }
+
+            const fn path(self) -> &'static str {
+                match self { $(Self::$change => $path,)* }
+            }
+
+            pub(super) const fn label(self) -> &'static str {
+                match self { $(Self::$change => $label,)* }
+            }
+
+            const fn action(self) -> Action {
+                match self { $(Self::$change => Action::$action,)* }
+            }
+
+            /// The label of the change's required text field, if it has one.
+            const fn asks(self) -> Option<&'static str> {
+                match self { $(Self::$change => $asks,)* }
+            }
+        }
+    };
+}
+
+const REASON: Option<&str> = Some("Reason");
+
+changes! {
+    Trigger = "trigger", "Rotate now", ControlSchedule, None;
+    Pause = "pause", "Pause", ControlSchedule, REASON;
+    Resume = "resume", "Resume", ControlSchedule, None;
+    Check = "check", "Check what is missing", Check, None;
+    Abort = "abort", "Roll back", ControlRotation, REASON;
+    Retry = "retry", "Retry", ControlRotation, None;
+    Confirm = "confirm", "Confirm", ControlRotation, Some("What you verified (never the secret)");
+    Revoke = "revoke", "Revoke", Revoke, REASON;
+    Lift = "lift", "Lift the hold", Revoke, REASON;
+    Waive = "waive", "Waive acknowledgement", WaiveReceipt, REASON;
+    Wake = "wake", "Resend events", ReplayConsumer, None;
+    Ask = "ask", "Request access", RequestGrant, REASON;
+    Approve = "approve", "Approve", DecideGrant, None;
+    Deny = "deny", "Deny", DecideGrant, REASON;
+    Withdraw = "withdraw", "Withdraw", EndGrant, REASON;
+    End = "end", "End now", EndGrant, REASON;
+    Review = "review", "Record the review", DecideGrant, Some("What you found");
+    EndLease = "end-lease", "End the lease", EndLease, REASON;
+    Close = "close", "Close", ManageIdentity, REASON;
+    Lock = "lock", "Lock: end every login it has", ManageIdentity, REASON;
+    Unlock = "unlock", "Unlock", ManageIdentity, REASON;
+}
+
+impl Change {
+    /// Whether the change revokes logins permanently, and so requires a typed confirmation as well as a reason.
+    const fn is_guarded(self) -> bool {
+        matches!(self, Self::Revoke | Self::Lock)
+    }
+
+    /// Whether the change can be applied in bulk. The excluded changes need input or a review for each object.
+    const fn is_for_many(self) -> bool {
+        !matches!(self, Self::Check | Self::Confirm | Self::Waive | Self::Ask | Self::Approve | Self::Review)
+    }
+}
+
+/// Renders the form that applies `change` to the object `name`. The result is empty if the change is not possible or
+/// the user may not make it.
+pub(super) fn form(request: &PageRequest, change: Change, name: &str, extra_fields: &Markup) -> Markup {
+    let state = request.local_state();
+    if !is_offered(request, &state, change, name) {
+        return html! {};
+    }
+    if let Some(instructions) = offer::hand_over(&state, name).filter(|_| change == Change::Confirm) {
+        return instructions;
+    }
+    let mut id = format!("{}-{name}", change.path());
+    if change == Change::Waive {
+        // A consumer has one such form for each event.
+        let mut hasher = DefaultHasher::new();
+        extra_fields.0.hash(&mut hasher);
+        id = format!("{id}-{:x}", hasher.finish());
+    }
+    html! {
+        form.change.asks[change.asks().is_some()] id={ "form-" (id) } method="post" action={ "/ui/do/" (change.path()) } {
+            input type="hidden" name="name" value=(name);
+            (extra_fields)
+            (warning(change, name, ""))
+            @if let Some(text_label) = change.asks() {
+                (field(&id, text_label, &html! { input id=(id) name="text" required maxlength="1000" autocomplete="off"; }))
+            }
+            button { (change.label()) }
+        }
+    }
+}
+
+/// Renders a form without extra fields.
+pub(super) fn button(request: &PageRequest, change: Change, name: &str) -> Markup {
+    form(request, change, name, &html! {})
+}
+
+/// Renders a form inside a collapsed `<details>` element.
+pub(super) fn guarded(request: &PageRequest, change: Change, name: &str, summary: &str) -> Markup {
+    let form = button(request, change, name);
+    html! {
+        @if !form.0.is_empty() { details.guarded id={ "guarded-" (change.path()) } { summary { (summary) } (form) } }
+    }
+}
+
+/// Renders the warning for a destructive change, and a field in which the user must type `word` to confirm it.
+/// The result is empty for other changes.
+fn warning(change: Change, word: &str, code: &str) -> Markup {
+    let (code_id, confirm_id) = (format!("code-{word}"), format!("sure-{word}"));
+    html! {
+        @if change == Change::Revoke {
+            p {
+                "Revolve notifies the consumers and ends the logins. With " code { "hold" } " a login keeps working, but nobody can \
+                 read it until somebody lifts the hold."
+            }
+            (field(&code_id, "Kind of revocation", &html! {
+                select id=(code_id) name="code" { @for it in CODES { option selected[it.as_str() == code] { (it.as_str()) } } }
+            }))
+        }
+        @if change == Change::Lock {
+            p { "Revolve revokes every credential and ends every lease. Unlocking makes new values; the old ones stay dead." }
+        }
+        @if change.is_guarded() {
+            (field(&confirm_id, &format!("Type {word} to confirm"), &html! { input id=(confirm_id) name="sure" required autocomplete="off"; }))
+        }
+    }
+}
+
+/// Applies a change and redirects to the affected object.
+pub(super) async fn make(request: PageRequest, Path(segment): Path<String>, form: Form) -> Page {
+    let change = Change::named(&segment).ok_or_else(|| PageError::unknown("change", &segment))?;
+    if !form.get("many").is_empty() {
+        return many::make(request, change, form).await;
+    }
+    if change == Change::Check {
+        return check(&request, &form).await;
+    }
+    let name = form.get("name");
+    if change.is_guarded() && form.get("sure") != name {
+        let message = format!("type `{name}` to confirm: nothing was revoked");
+        return refusal::show(&request, change, &form, mistake(message));
+    }
+    match commit(&request, change, name, &form).await {
+        Ok(result_url) => {
+            let result_url = back(&form).and_then(|back| back.split('?').next()).unwrap_or(&result_url);
+            Ok(Redirect::to(&format!("{result_url}?done={}", change.path())).into_response())
+        }
+        Err(problem) => refusal::show(&request, change, &form, problem),
+    }
+}
+
+/// Returns the URL in the form's `back` field if it points to a dashboard page.
+fn back(form: &Form) -> Option<&str> {
+    let back = form.get("back");
+    let rest = back.strip_prefix(HOME)?;
+    let is_plain = rest.bytes().all(|byte| byte.is_ascii_graphic());
+    (is_plain && (rest.is_empty() || rest.starts_with(['/', '?']))).then_some(back)
+}
+
+fn mistake(message: String) -> Problem {
+    Problem::new(StatusCode::BAD_REQUEST, "", message, "")
+}
+
+/// Calls the service as the signed-in user.
+macro_rules! send {
+    ($request:ident.$call:ident($message:expr)) => {
+        $request.service.$call($request.with($message)).await?
+    };
+}
+
+/// Applies the change and returns the URL of the page that shows the result.
+async fn commit(request: &PageRequest, change: Change, name: &str, form: &Form) -> Result<String, Problem> {
+    match change {
+        Change::Trigger => {
+            let started =
+                send!(request.trigger_schedule(v1::TriggerScheduleRequest { name: name.to_owned() }));
+            return Ok(format!("/ui/rotations/{}", started.into_inner().rotation));
+        }
+        Change::Ask => {
+            return Ok(format!("/ui/grants/{}", send!(request.request_grant(wanted(form)?)).into_inner().id));
+        }
+        Change::Revoke => {
+            return Ok(format!(
+                "/ui/revocations/{}",
+                send!(request.create_revocation(revocation(name, form))).into_inner().id
+            ));
+        }
+        Change::Pause
+        | Change::Resume
+        | Change::Check
+        | Change::Abort
+        | Change::Retry
+        | Change::Confirm
+        | Change::Lift
+        | Change::Waive
+        | Change::Wake
+        | Change::Approve
+        | Change::Deny
+        | Change::Withdraw
+        | Change::End
+        | Change::Review
+        | Change::EndLease
+        | Change::Close
+        | Change::Lock
+        | Change::Unlock => {}
+    }
+    order(request, change, name, form).await?;
+    Ok(place(change, name))
+}
+
+/// Returns the URL of the page for the object that the change applies to.
+fn place(change: Change, name: &str) -> String {
+    let page = match change {
+        Change::Ask => "grants".to_owned(),
+        Change::Revoke => format!("credentials/{name}"),
+        Change::EndLease => "leases".to_owned(),
+        Change::Close => "findings".to_owned(),
+        Change::Trigger | Change::Pause | Change::Resume | Change::Check => format!("schedules/{name}"),
+        Change::Abort | Change::Retry | Change::Confirm => format!("rotations/{name}"),
+        Change::Waive | Change::Wake => format!("consumers/{name}"),
+        Change::Lift => format!("revocations/{name}"),
+        Change::Approve | Change::Deny | Change::Withdraw | Change::End | Change::Review => {
+            format!("grants/{name}")
+        }
+        Change::Lock | Change::Unlock => format!("identities/{name}"),
+    };
+    format!("{HOME}/{page}")
+}
+
+/// Applies a change whose result appears on the object's own page.
+async fn order(request: &PageRequest, change: Change, name: &str, form: &Form) -> Result<(), Problem> {
+    let (name, text) = (name.to_owned(), form.get("text").to_owned());
+    let (id, reason) = (name.clone(), text.clone());
+    match change {
+        Change::Pause => {
+            drop(send!(request.pause_schedule(v1::PauseScheduleRequest { name, reason, until_ms: 0 })));
+        }
+        Change::Resume => drop(send!(request.resume_schedule(v1::ResumeScheduleRequest { name }))),
+        Change::Abort => drop(send!(request.abort_rotation(v1::AbortRotationRequest { id, reason }))),
+        Change::Retry => drop(send!(request.retry_rotation(v1::RetryRotationRequest { id }))),
+        Change::Confirm => {
+            let confirmation = v1::ConfirmRotationRequest { id, evidence: text, ..Default::default() };
+            drop(send!(request.confirm_rotation(confirmation)));
+        }
+        Change::Waive => {
+            let revision = number(form, "revision")?;
+            let waiver = v1::WaiveReceiptRequest { consumer: name, revision, reason, ..Default::default() };
+            drop(send!(request.waive_receipt(waiver)));
+        }
+        Change::Wake => {
+            let after_revision = match form.get("after") {
+                "" => before_outstanding(request, &name),
+                _ => number(form, "after")?,
+            };
+            drop(send!(request.replay_consumer(v1::ReplayConsumerRequest { name, after_revision })));
+        }
+        Change::Approve => drop(send!(request.approve_grant(v1::ApproveGrantRequest { id }))),
+        Change::Deny => drop(send!(request.deny_grant(v1::DenyGrantRequest { id, reason }))),
+        Change::End | Change::Withdraw => {
+            drop(send!(request.end_grant(v1::EndGrantRequest { id, reason })));
+        }
+        Change::Lift => drop(send!(request.lift_revocation(v1::LiftRevocationRequest { id, reason }))),
+        Change::Review => drop(send!(request.review_grant(v1::ReviewGrantRequest { id, note: text }))),
+        Change::EndLease => {
+            drop(send!(request.end_leases(v1::EndLeasesRequest { id, reason, ..Default::default() })));
+        }
+        Change::Close => drop(send!(request.close_finding(v1::CloseFindingRequest { id, reason }))),
+        Change::Lock => drop(send!(request.lock_identity(v1::LockIdentityRequest { name, reason }))),
+        Change::Unlock => drop(send!(request.unlock_identity(v1::UnlockIdentityRequest { name, reason }))),
+        Change::Trigger | Change::Ask | Change::Revoke | Change::Check => {}
+    }
+    Ok(())
+}
+
+/// Returns the revision just before the consumer's oldest outstanding event, or the current revision if there is none.
+fn before_outstanding(request: &PageRequest, name: &str) -> u64 {
+    let state = request.local_state();
+    let row = name.parse().ok().and_then(|name| state.consumers().get(&name));
+    let oldest = row.and_then(|row| state.outstanding_of(row).next());
+    oldest.map_or(state.revision(), |event| event.revision - 1)
+}
+
+fn number(form: &Form, field: &str) -> Result<u64, Problem> {
+    form.get(field).parse().map_err(|_| mistake(format!("`{field}` is not a number")))
+}
+
+fn wanted(form: &Form) -> Result<v1::RequestGrantRequest, Problem> {
+    // The `login` field has the form `target/role`.
+    let (target, role) = form.get("login").split_once('/').unwrap_or((form.get("login"), ""));
+    let invalid = || format!("`{}` is not a valid duration: write it like 30m or 2h", form.get("duration"));
+    let duration = Span::parse_nonzero(form.get("duration")).map_err(|_| mistake(invalid()))?;
+    Ok(v1::RequestGrantRequest {
+        target: target.to_owned(),
+        role: role.to_owned(),
+        duration_ms: duration.0,
+        ticket: form.get("ticket").to_owned(),
+        reason: form.get("text").to_owned(),
+    })
+}
+
+fn revocation(name: &str, form: &Form) -> v1::CreateRevocationRequest {
+    v1::CreateRevocationRequest {
+        subject: Some(v1::RevocationSubject { subject: Some(Subject::Credential(name.to_owned())) }),
+        reason_code: form.get("code").to_owned(),
+        reason: form.get("text").to_owned(),
+        ack_within_ms: 0,
+    }
+}
+
+async fn check(request: &PageRequest, form: &Form) -> Page {
+    let (kind, name) = (form.get("kind"), form.get("name"));
+    let kind = Kind::ALL
+        .into_iter()
+        .find(|it| it.as_str() == kind)
+        .ok_or_else(|| PageError::unknown("kind", kind))?;
+    let message = v1::CheckRequest { kind: v1::ResourceKind::from(kind).into(), name: name.to_owned() };
+    let response = request.service.check(request.with(message)).await?.into_inner();
+    let issues = response.obstacles;
+    let unreachable = response.places.iter().filter(|place| !place.hindrance.is_empty()).count();
+    let body = html! {
+        @if issues.is_empty() && unreachable == 0 { p { "Nothing is missing: " (resource(kind, name)) " is ready." } }
+        @else if issues.is_empty() { p { "Nothing is missing where " (resource(kind, name)) " answers; " (unreachable) " of its places do not." } }
+        @else {
+            ul { @for issue in &issues { li { (prose(&issue.what)) @if !issue.mend.is_empty() { ". Run: " code { (issue.mend) } } } } }
+            p { "Back to " (resource(kind, name)) }
+        }
+        @if !response.places.is_empty() {
+            (table("Servers that accept its logins", &["Place", "Kind", "State"], &html! {
+                @for place in &response.places {
+                    tr {
+                        td { (place.name) }
+                        td { (place.kind) }
+                        td { @if place.hindrance.is_empty() { (badge(Tone::Good, "answers")) } @else { (badge(Tone::Warn, "not reached")) " " (place.hindrance) } }
+                    }
+                }
+            }))
+        }
+    };
+    page(request, &format!("What {kind} {name} lacks"), &body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_change_is_found_by_its_path() {
+        for change in Change::ALL {
+            assert_eq!(Change::named(change.path()), Some(*change));
+        }
+        assert_eq!(Change::named("reveal"), None);
+    }
+}

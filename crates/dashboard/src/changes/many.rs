@@ -1,0 +1,339 @@
+//! Bulk changes: a confirmation page that lists the selected objects, then a report with the result for each.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use api::{document::Tone, v1};
+use axum::{
+    extract::Path,
+    http::StatusCode,
+    response::{IntoResponse as _, Redirect},
+};
+use futures::future::{BoxFuture, FutureExt as _, Shared, join_all};
+use http_api::problem::Problem;
+use maud::{Markup, html};
+use model::{State, name::TokenName};
+use node::auth::{authenticator::AUTHENTICATED, permission::check_role};
+use v1::admin_service_server::AdminService as _;
+
+use super::{Change, back, commit, offer, place, refusal, warning};
+use crate::{
+    HOME,
+    components::{badge, field, table},
+    layout::{Page, PageError, page},
+    request::{Form, PageRequest},
+};
+
+/// Maximum number of objects in a bulk change. Their names must fit in one form.
+pub(crate) const MOST_AT_ONCE: usize = 400;
+const CONCURRENT: usize = 8;
+/// The number of batches whose results a node keeps.
+const KEPT: usize = 64;
+
+/// Recent batches. A confirmation that is submitted twice finds its batch here and is not applied again.
+static BATCHES: Mutex<VecDeque<Batch>> = Mutex::new(VecDeque::new());
+static CONFIRMATIONS: AtomicU64 = AtomicU64::new(0);
+
+struct Batch {
+    token: TokenName,
+    id: String,
+    report: Shared<BoxFuture<'static, Option<Arc<Report>>>>,
+}
+
+struct Report {
+    change: Change,
+    back: String,
+    /// Each name with the URL of its result page or its error. `None` if the change was not attempted.
+    results: Vec<(String, Option<Result<String, Problem>>)>,
+}
+
+/// Renders a button that opens one confirmation page for all of `names`.
+pub(crate) fn many(request: &PageRequest, change: Change, names: &[String], label: &str) -> Markup {
+    let state = request.local_state();
+    let mut offered =
+        names.iter().map(String::as_str).filter(|name| offer::is_offered(request, &state, change, name));
+    let first: Vec<&str> = offered.by_ref().take(MOST_AT_ONCE).collect();
+    html! {
+        @if !first.is_empty() && change.is_for_many() {
+            form.change method="post" action={ "/ui/do/" (change.path()) } {
+                (hidden_fields(request))
+                input type="hidden" name="name" value=(first.join(" "));
+                button { (label) }
+                @if offered.next().is_some() { small { "the first " (MOST_AT_ONCE) } }
+            }
+        }
+    }
+}
+
+/// Renders a form around `rows`, which contain checkboxes named `credential`, with a button for each change.
+pub(crate) fn for_ticked(
+    request: &PageRequest,
+    changes: &[Change],
+    select_all: &Markup,
+    rows: &Markup,
+) -> Markup {
+    html! {
+        form.selection method="post" {
+            (hidden_fields(request))
+            div.for-ticked role="group" aria-label="Actions for the selected credentials" {
+                (select_all)
+                @for change in changes.iter().filter(|change| request.may(change.action())) {
+                    button formaction={ "/ui/do/" (change.path()) } { (change.label()) "…" }
+                }
+            }
+            (rows)
+        }
+    }
+}
+
+fn hidden_fields(request: &PageRequest) -> Markup {
+    html! {
+        input type="hidden" name="many" value="1";
+        input type="hidden" name="back" value=(crate::search::address_with(request, &[]));
+    }
+}
+
+pub(super) async fn make(request: PageRequest, change: Change, form: Form) -> Page {
+    let bad_request = |message: String| PageError::new(StatusCode::BAD_REQUEST, message);
+    check_role(request.caller.role, change.action())
+        .map_err(|error| PageError::new(StatusCode::FORBIDDEN, error.to_string()))?;
+    if !change.is_for_many() {
+        return Err(bad_request(format!(
+            "`{}` cannot be applied in bulk: do it for one object at a time",
+            change.label()
+        )));
+    }
+    let (names, credentials) = (words(&form, "name"), words(&form, "credential"));
+    if names.len() + credentials.len() > MOST_AT_ONCE {
+        return Err(bad_request(format!("select at most {MOST_AT_ONCE}: nothing was changed")));
+    }
+    let id = form.get("confirmation").to_owned();
+    if id.is_empty() {
+        let state = request.state().await?;
+        let (eligible, skipped) = choose(&request, &state, change, names, credentials);
+        return confirm(&request, change, &form, &eligible, &skipped, "");
+    }
+    if names.is_empty() || id.len() > 64 || !id.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
+        return Err(bad_request("this confirmation is not valid: select them again".to_owned()));
+    }
+    if change.asks().is_some() && form.get("text").is_empty() {
+        return confirm(&request, change, &form, &names, &[], "Give a reason: nothing was changed.");
+    }
+    if change.is_guarded() && form.get("sure") != names.len().to_string() {
+        return confirm(
+            &request,
+            change,
+            &form,
+            &names,
+            &[],
+            "Type their number to confirm: nothing was changed.",
+        );
+    }
+    let report_url = format!("/ui/done/{id}");
+    start(request, change, form, names, id).await;
+    Ok(Redirect::to(&report_url).into_response())
+}
+
+/// Returns the distinct names in a field. The field may be repeated, and each value may hold several names.
+fn words(form: &Form, field: &str) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let all = form.all(field).into_iter().flat_map(str::split_whitespace);
+    all.filter(|name| seen.insert(*name)).map(str::to_owned).collect()
+}
+
+/// Splits the selection into the names that the change can be applied to, and the skipped names with a reason each.
+fn choose(
+    request: &PageRequest,
+    state: &State,
+    change: Change,
+    mut names: Vec<String>,
+    credentials: Vec<String>,
+) -> (Vec<String>, Vec<(String, String)>) {
+    let (mut eligible, mut skipped) = (Vec::new(), Vec::new());
+    for name in credentials {
+        match name.parse().ok().and_then(|name| state.schedule_of(&name)) {
+            _ if change == Change::Revoke => names.push(name),
+            Some(schedule) => names.push(schedule.name.to_string()),
+            None => skipped.push((name, "it has no schedule".to_owned())),
+        }
+    }
+    for name in names {
+        match offer::obstacle(request, state, change, &name) {
+            Some(reason) => skipped.push((name, reason)),
+            None => eligible.push(name),
+        }
+    }
+    (eligible, skipped)
+}
+
+fn confirm(
+    request: &PageRequest,
+    change: Change,
+    form: &Form,
+    names: &[String],
+    skipped: &[(String, String)],
+    error: &str,
+) -> Page {
+    let (state, back) = (request.local_state(), back(form).unwrap_or(HOME));
+    let id = format!("{}-{}", request.now.0, CONFIRMATIONS.fetch_add(1, Ordering::Relaxed));
+    let body = html! {
+        @if !error.is_empty() { p role="alert" { (error) } }
+        @if names.is_empty() && skipped.is_empty() { p { "Nothing is selected. Tick at least one row." } }
+        @if !names.is_empty() {
+            ul.named { @for name in names { li { (named(&state, change, name)) } } }
+            form.again method="post" action={ "/ui/do/" (change.path()) } {
+                input type="hidden" name="many" value="1";
+                input type="hidden" name="back" value=(back);
+                input type="hidden" name="name" value=(names.join(" "));
+                input type="hidden" name="confirmation" value=(id);
+                (warning(change, &names.len().to_string(), form.get("code")))
+                @if let Some(label) = change.asks() {
+                    (field("text", label, &html! {
+                        input id="text" name="text" value=(form.get("text")) required maxlength="1000" autocomplete="off";
+                    }))
+                }
+                button { (change.label()) " (" (names.len()) ")" }
+            }
+        }
+        @if !skipped.is_empty() {
+            h2 { "Left out" }
+            ul { @for (name, reason) in skipped { li { (name) ": " (refusal::linked(reason)) } } }
+        }
+        p { a href=(back) { "Cancel" } }
+    };
+    let mut page = page(request, &format!("{}: {} selected", change.label(), names.len()), &body)?;
+    if !error.is_empty() {
+        *page.status_mut() = StatusCode::BAD_REQUEST;
+    }
+    Ok(page)
+}
+
+/// Renders a link to the object, followed by its credential if that has a different name.
+fn named(state: &State, change: Change, name: &str) -> Markup {
+    let credential = if [Change::Abort, Change::Retry].contains(&change) {
+        name.parse().ok().and_then(|id| state.rotations().get(&id)).map(|row| &row.credential)
+    } else if [Change::Trigger, Change::Pause, Change::Resume].contains(&change) {
+        name.parse().ok().and_then(|name| state.schedules().get(&name)).map(|row| &row.credential)
+    } else {
+        None
+    };
+    html! {
+        a href=(place(change, name)) { (name) }
+        @if let Some(credential) = credential.filter(|it| it.as_str() != name) { " of " (credential) }
+    }
+}
+
+/// Starts the batch unless it already exists, and returns a future that resolves when it finishes.
+/// The batch keeps running if the browser disconnects.
+fn start(
+    request: PageRequest,
+    change: Change,
+    form: Form,
+    names: Vec<String>,
+    id: String,
+) -> impl Future<Output = ()> {
+    let (mut batches, caller) = (batches(), request.caller.clone());
+    let existing =
+        batches.iter().find(|it| it.token == caller.token && it.id == id).map(|it| it.report.clone());
+    let report = existing.unwrap_or_else(|| {
+        let token = caller.token.clone();
+        let task = tokio::spawn(AUTHENTICATED.scope(Ok(caller), run(request, change, form, names)));
+        let report = task.map(|result| result.ok().map(Arc::new)).boxed().shared();
+        batches.truncate(KEPT - 1);
+        batches.push_front(Batch { token, id, report: report.clone() });
+        report
+    });
+    report.map(drop)
+}
+
+fn batches() -> MutexGuard<'static, VecDeque<Batch>> {
+    BATCHES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn run(request: PageRequest, change: Change, form: Form, names: Vec<String>) -> Report {
+    let mut results = Vec::new();
+    if change == Change::Revoke && names.len() > 1 {
+        results = vec![revoke_together(&request, &form, &names).await; names.len()];
+    } else {
+        for chunk in names.chunks(CONCURRENT) {
+            let mut calls = Vec::new();
+            for name in chunk {
+                calls.push(commit(&request, change, name, &form));
+            }
+            let outcomes = join_all(calls).await;
+            let is_down =
+                outcomes.iter().all(|it| it.as_ref().is_err_and(|it| it.status().is_server_error()));
+            results.extend(outcomes);
+            // Stop early: without a leader, each remaining call would block for seconds.
+            if is_down {
+                break;
+            }
+        }
+    }
+    let mut results = results.into_iter();
+    let results = names.into_iter().map(|name| (name, results.next())).collect();
+    Report { change, back: back(&form).unwrap_or(HOME).to_owned(), results }
+}
+
+/// Revokes all credentials in a single revocation, so that one page tracks the whole incident.
+async fn revoke_together(request: &PageRequest, form: &Form, names: &[String]) -> Result<String, Problem> {
+    let message = v1::RevokeCredentialsRequest {
+        credentials: names.to_vec(),
+        reason_code: form.get("code").to_owned(),
+        reason: form.get("text").to_owned(),
+        ack_within_ms: 0,
+    };
+    Ok(format!(
+        "/ui/revocations/{}",
+        request.service.revoke_credentials(request.with(message)).await?.into_inner().id
+    ))
+}
+
+/// Shows the result for each object, with the unsuccessful ones first.
+pub(crate) async fn report(request: PageRequest, Path(id): Path<String>) -> Page {
+    let existing = batches()
+        .iter()
+        .find(|it| it.token == request.caller.token && it.id == id)
+        .map(|it| it.report.clone());
+    let not_found = || {
+        let message = "these results were not found on this node: check the page of each object instead";
+        PageError::new(StatusCode::NOT_FOUND, message.to_owned())
+    };
+    let report = existing.ok_or_else(not_found)?.await.ok_or_else(not_found)?;
+    let (state, change) = (request.local_state(), report.change);
+    let (accepted, others): (Vec<_>, Vec<_>) =
+        report.results.iter().partition(|(_, it)| matches!(it, Some(Ok(_))));
+    let rows = html! {
+        @for (name, result) in others.iter().chain(&accepted) {
+            tr {
+                th scope="row" { span { (named(&state, change, name)) } }
+                td {
+                    span {
+                        @match result {
+                            Some(Ok(url)) => {
+                                (badge(Tone::Good, "accepted"))
+                                @if *url != place(change, name) { " " a href=(url) { (url.rsplit('/').next().unwrap_or_default()) } }
+                            },
+                            Some(Err(problem)) => {
+                                (badge(Tone::Bad, if problem.status().is_server_error() { "failed" } else { "refused" }))
+                                " " (refusal::reason(problem.clone()))
+                            },
+                            None => { (badge(Tone::Warn, "not tried")) " the cluster did not answer for the others" },
+                        }
+                    }
+                }
+            }
+        }
+    };
+    let body = html! { (table("The result for each", &["Name", "Result"], &rows)) p { a href=(report.back) { "Back" } } };
+    page(
+        &request,
+        &format!("{}: {} of {} accepted", change.label(), accepted.len(), report.results.len()),
+        &body,
+    )
+}

@@ -1,0 +1,53 @@
+//! The cluster page: nodes and their health.
+
+use api::{document::Tone, v1};
+use maud::html;
+use v1::admin_service_server::AdminService as _;
+
+use crate::{
+    components::{badge, prose, table, when},
+    layout::{Page, live, page},
+    request::PageRequest,
+};
+
+pub(super) async fn show(request: PageRequest) -> Page {
+    let cluster = request.service.get_cluster(request.with(v1::GetClusterRequest {})).await?.into_inner();
+    let rows = html! {
+        @for member in &cluster.members {
+            @let (tone, state) = match (member.leader, member.reachable, member.awaited) {
+                (true, ..) => (Tone::Good, "leads"),
+                (false, true, _) => (Tone::Good, "answers"),
+                (false, false, true) => (Tone::Plain, "has not joined yet"),
+                (false, false, false) => (Tone::Bad, "does not answer"),
+            };
+            tr id={ "node-" (member.id) } {
+                th scope="row" { "node " (member.id) @if member.id == cluster.node { " (this one)" } }
+                td { (badge(tone, state)) }
+                td { @if member.voter { "voter" } @else { "non-voter" } }
+                td { @match member.lag { Some(lag) => { (lag) " entries" }, None => "–" } }
+                td { (member.client_address) }
+                td { (member.version) }
+            }
+        }
+    };
+    let backup = cluster.last_backup.as_ref();
+    let body = html! {
+        (table("Nodes", &["Node", "State", "Vote", "Behind", "Address", "Version"], &rows))
+        dl {
+            dt { "Term" } dd { (cluster.term) }
+            dt { "Entries applied" } dd { (cluster.applied) " of " (cluster.last_log) }
+            @if let Some(off) = cluster.clock_off_ms { dt { "Clock of this node" } dd { (off) " ms off" } }
+            dt { "Last backup" } dd {
+                @match backup {
+                    Some(backup) => { (when(backup.at_ms, request.now)) " by " (backup.by) },
+                    None => (badge(Tone::Warn, "none yet")),
+                }
+            }
+            @if cluster.client_certificate_expires_ms > 0 {
+                dt { "Certificate of this port" } dd { "ends " (when(cluster.client_certificate_expires_ms, request.now)) }
+            }
+            @for reason in &cluster.unready { dt { "This node" } dd { (badge(Tone::Bad, "not ready")) " " (prose(reason)) } }
+        }
+    };
+    page(&request, "Cluster", &live(&request, &body))
+}

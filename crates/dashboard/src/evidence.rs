@@ -1,0 +1,357 @@
+//! The evidence report of one identity as a page, CSV or JSON. It has the same content as `revolve report evidence`.
+
+use std::collections::BTreeSet;
+
+use api::{
+    document::{self, AuditRecord, Resource, Timestamp},
+    resource::Kind,
+    v1,
+};
+use axum::http::StatusCode;
+use maud::{Markup, html};
+use model::{State, command::who, finding, name::GrantId, time::Time};
+use node::{
+    auth::permission::Action,
+    error::CallError,
+    evidence::{Evidence, Sources, USUAL_PERIOD, task_receipt},
+    service::{admin, call::Call},
+};
+
+use crate::{
+    audit,
+    audit::period::Period,
+    components::{field, prose, resource, table, when},
+    export,
+    export::Format,
+    history::{
+        audit_address,
+        index::{Among, AuditIndex, Search},
+        scan,
+    },
+    layout::{Page, PageError, page},
+    request::PageRequest,
+};
+
+/// Maximum number of rows per section on the page. The exported files contain all rows.
+const ROWS: usize = 25;
+const RECORDS: &str = "Audit log";
+const RECEIPTS: &str = "Task receipts";
+const PARTS: [&str; 9] = [
+    "Credentials",
+    "Legacy keys",
+    "May lease",
+    "Rotations",
+    "Revocations",
+    "Leases",
+    RECEIPTS,
+    "Findings",
+    RECORDS,
+];
+
+/// One row of evidence, used for both the page and the CSV file.
+struct Line {
+    part: &'static str,
+    at_ms: u64,
+    who: String,
+    object: String,
+    what: String,
+    detail: String,
+}
+
+/// Renders the evidence links for an identity's page. Empty if the user may not read the audit log.
+pub(super) fn links(request: &PageRequest, identity: &str) -> Markup {
+    html! {
+        @if request.may(Action::ReadAudit) {
+            p { a href=(address(identity, "", "")) { "Evidence for auditors" } ", or as " (files(identity, "")) }
+        }
+    }
+}
+
+pub(super) async fn show(request: PageRequest) -> Page {
+    // The call holds a concurrency slot while the log is read, which limits the number of concurrent readers.
+    let call = request.context().authorize(&request.with(()), Action::ReadAudit).await?;
+    let (name, now, format) = (request.asked("identity").to_owned(), request.now, Format::asked(&request)?);
+    if name.is_empty() {
+        return page(&request, "Evidence", &form(&request));
+    }
+    let state = call.current_state().await.map_err(|error| call.refuse(&error))?;
+    let from = match request.asked("from") {
+        "" => Ok(Time(now.0.saturating_sub(USUAL_PERIOD.0))),
+        text => Period::parse(text, now, &audit::zone(&request)).map(|period| period.from),
+    };
+    let identity = Kind::Identity.get(&state, &name, now)?.as_ref().and_then(Resource::of);
+    let (from, identity) = match (from, identity) {
+        (Ok(from), Some(identity)) => (from, identity),
+        (Err(error), _) => return again(&request, StatusCode::BAD_REQUEST, &error.to_string()),
+        (_, None) => {
+            let message =
+                format!("there is no identity `{name}`: look for it under Identities, or in the audit log");
+            return again(&request, StatusCode::NOT_FOUND, &message);
+        }
+    };
+    let chain =
+        admin::audit::verify(&call, v1::VerifyAuditRequest {}).await.map_err(|error| call.refuse(&error))?;
+    let gather = move |state: &State, index: &AuditIndex| {
+        let findings = admin::finding::current(&call, state, finding::Kind::ALL);
+        let mut evidence = Evidence::new(sources(state, identity, findings, chain, now)?, from, now);
+        add_receipts(&mut evidence, &call, state).map_err(|error| call.refuse(&error))?;
+        with_records(evidence, state, index)
+    };
+    let Some(format) = format else {
+        let evidence = scan(&request, &state, gather).await??;
+        return page(&request, &format!("Evidence of {name}"), &body(&request, &evidence));
+    };
+    scan(&request, &state, move |state, index| file(&gather(state, index)?, format)).await?
+}
+
+fn again(request: &PageRequest, status: StatusCode, message: &str) -> Page {
+    let mut page =
+        page(request, "Evidence", &html! { (form(request)) p.bad role="alert" { (prose(message)) } })?;
+    *page.status_mut() = status;
+    Ok(page)
+}
+
+fn sources(
+    state: &State,
+    identity: Resource,
+    findings: Vec<v1::Finding>,
+    chain: v1::VerifyAuditResponse,
+    now: Time,
+) -> Result<Sources, PageError> {
+    let credentials =
+        state.credentials().values().filter(|row| row.identity.as_str() == identity.metadata.name);
+    let names: BTreeSet<&str> = credentials.clone().map(|row| row.name.as_str()).collect();
+    let schedules: BTreeSet<&str> =
+        credentials.filter_map(|row| Some(state.schedule_of(&row.name)?.name.as_str())).collect();
+    let get = |kind: Kind, names: &BTreeSet<&str>| -> Result<Vec<v1::Resource>, api::FieldError> {
+        names.iter().filter_map(|name| kind.get(state, name, now).transpose()).collect()
+    };
+    let mut rotations: Vec<_> =
+        state.rotations().values().rev().filter(|row| names.contains(row.credential.as_str())).collect();
+    rotations.sort_by_key(|row| row.credential.as_str());
+    let revocations = state.revocations().values().rev();
+    Ok(Sources {
+        credentials: get(Kind::Credential, &names)?,
+        rotations: rotations.into_iter().map(|row| document::rotation::to_wire(state, row)).collect(),
+        schedules: get(Kind::Schedule, &schedules)?,
+        templates: Kind::LeaseTemplate.list(state, "", now)?.map(|(_, it)| it).collect(),
+        revocations: revocations.map(|row| document::revocation::to_wire(state, row)).collect(),
+        leases: state
+            .grants()
+            .range(GrantId::FIRST_LEASE..)
+            .rev()
+            .filter_map(|(_, row)| v1::Lease::of(row))
+            .collect(),
+        identity,
+        findings,
+        chain,
+    })
+}
+
+fn add_receipts(evidence: &mut Evidence, call: &Call, state: &State) -> Result<(), CallError> {
+    let (name, from) = (api::parse("identity", &evidence.identity.metadata.name)?, Time(evidence.from.0));
+    evidence.receipts_forgotten_until =
+        Timestamp(state.receipts_forgotten_until(&name).unwrap_or_default().0);
+    for run in
+        task_receipt::runs(state, |identity, _| *identity == name).iter().filter(|run| run.ends >= from)
+    {
+        let jws = task_receipt::sign(&call.context.keys, state, run, call.now())?;
+        evidence
+            .add_receipt(jws)
+            .map_err(|error| CallError::Internal(format!("failed to read a task receipt: {error}")))?;
+    }
+    Ok(())
+}
+
+fn with_records(mut evidence: Evidence, state: &State, index: &AuditIndex) -> Result<Evidence, PageError> {
+    let search = Search {
+        among: Among::All,
+        from: Time(evidence.from.0),
+        until: Time::MAX,
+        before: u64::MAX,
+        most_found: export::RECORDS,
+        most_read: u64::MAX,
+    };
+    let found = index.search(state, &search, |it| evidence.covers(it.at, who(&it.actor).0, &it.object));
+    if found.stopped.is_some() {
+        return Err(export::too_long());
+    }
+    evidence.records =
+        found.records.iter().rev().map(|it| AuditRecord::from(&v1::AuditRecord::from(it))).collect();
+    Ok(evidence)
+}
+
+fn file(evidence: &Evidence, format: Format) -> Page {
+    let name = format!("evidence-{}", evidence.identity.metadata.name);
+    match format {
+        Format::Json => export::json(&name, evidence),
+        Format::Csv => {
+            let rows = lines(evidence).into_iter().map(|it| {
+                let at = if it.at_ms == 0 { String::new() } else { Time(it.at_ms).to_string() };
+                [it.part.to_owned(), at, it.who, it.object, it.what, it.detail]
+            });
+            Ok(export::csv(&name, ["part", "at", "who", "object", "what", "detail"], rows))
+        }
+    }
+}
+
+fn lines(evidence: &Evidence) -> Vec<Line> {
+    let mut lines = Vec::new();
+    let mut add = |part, at_ms, [who, object, what, detail]: [&str; 4]| {
+        lines.push(Line {
+            part,
+            at_ms,
+            who: who.into(),
+            object: object.into(),
+            what: what.into(),
+            detail: detail.into(),
+        });
+    };
+    let identity = std::slice::from_ref(&evidence.identity);
+    for (part, all) in
+        [("Identity", identity), ("Credentials", &evidence.credentials), ("May lease", &evidence.templates)]
+    {
+        for resource in all {
+            add(
+                part,
+                0,
+                [
+                    "",
+                    &format!("{}/{}", resource.kind, resource.metadata.name),
+                    &resource.summary.state,
+                    &resource.summary.about,
+                ],
+            );
+        }
+    }
+    for sentence in &evidence.legacy_keys {
+        add("Legacy keys", 0, ["", "", "", sentence]);
+    }
+    for rotation in &evidence.rotations {
+        let failure = rotation.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
+        let detail = format!("of {}, {}{failure}", rotation.credential, rotation.cause);
+        add(
+            "Rotations",
+            rotation.started.0,
+            ["", &format!("rotation/{}", rotation.id), &rotation.stage, &detail],
+        );
+    }
+    for revocation in &evidence.revocations {
+        let what = if revocation.acked { "acknowledged" } else { "not acknowledged by all" };
+        let lifted = revocation.lifted_by.as_ref().map(|by| format!("; lifted by {by}")).unwrap_or_default();
+        let detail =
+            format!("{}, {}: {}{lifted}", revocation.subject, revocation.reason_code, revocation.reason);
+        add(
+            "Revocations",
+            revocation.at.0,
+            [&revocation.by, &format!("revocation/{}", revocation.id), what, &detail],
+        );
+    }
+    for lease in &evidence.leases {
+        let detail = format!("{} at {} for task {}", lease.role, lease.target, lease.task);
+        add(
+            "Leases",
+            lease.issued.0,
+            [&lease.requester, &format!("lease/{}", lease.id), &lease.state, &detail],
+        );
+    }
+    if let Some(warning) = evidence.lost_receipts() {
+        add(RECEIPTS, 0, ["", "", "", &warning]);
+    }
+    for task in &evidence.tasks {
+        let who = task.origin.as_ref().map_or(&task.identity, |origin| &origin.by);
+        let detail = std::iter::once(task.verdict()).chain(task.gaps.iter().map(String::as_str));
+        let detail = detail.collect::<Vec<_>>().join("; ");
+        add(RECEIPTS, task.started.0, [who, &format!("task/{}", task.task), task.result.as_str(), &detail]);
+    }
+    for finding in &evidence.findings {
+        add(
+            "Findings",
+            finding.since.0,
+            [&finding.owners.join(", "), &finding.object, &finding.kind, &finding.text],
+        );
+    }
+    for record in evidence.records.iter().rev() {
+        let refused = record.refused.as_ref().map(|code| format!(", refused: {code}")).unwrap_or_default();
+        add(
+            RECORDS,
+            record.at.0,
+            [&record.actor, &record.object, &format!("{}{refused}", record.action), &record.detail],
+        );
+    }
+    let chain = &evidence.chain;
+    let detail =
+        chain.problem.clone().unwrap_or_else(|| format!("{} records, head {}", chain.records, chain.head));
+    add("Chain", evidence.made.0, ["", "", if chain.intact { "whole" } else { "broken" }, &detail]);
+    add("Records since", evidence.from.0, [""; 4]);
+    lines
+}
+
+fn body(request: &PageRequest, evidence: &Evidence) -> Markup {
+    let (name, lines) = (evidence.identity.metadata.name.as_str(), lines(evidence));
+    html! {
+        (form(request))
+        p {
+            "Identity " (resource(Kind::Identity, name)) ", with its records since " (when(evidence.from.0, request.now))
+            ". All of it: " (files(name, request.asked("from")))
+        }
+        (audit::verdict(&evidence.chain))
+        (crate::components::document(&serde_json::to_value(&evidence.identity.spec).unwrap_or_default()))
+        @for part in PARTS {
+            @let rows: Vec<&Line> = lines.iter().filter(|line| line.part == part).collect();
+            h2 { (part) " " small { (rows.len()) } }
+            @if rows.is_empty() { p { "None." } } @else { (part_table(request, part, &rows[..rows.len().min(ROWS)])) }
+            @if rows.len() > ROWS { p { "and " (rows.len() - ROWS) " more, in the files" } }
+        }
+        p { a href=(audit_address(&[("object", &format!("identity/{name}"))])) { "What people did to this identity" } }
+    }
+}
+
+/// Renders one section as a table, omitting columns that are empty in all of its rows.
+fn part_table(request: &PageRequest, part: &str, lines: &[&Line]) -> Markup {
+    type Column = (&'static str, fn(&Line) -> &str);
+    let columns: [Column; 4] = [
+        ("Who", |it| &it.who),
+        ("Object", |it| &it.object),
+        ("What", |it| &it.what),
+        ("Detail", |it| &it.detail),
+    ];
+    let columns: Vec<_> =
+        columns.iter().filter(|(_, text)| lines.iter().any(|it| !text(it).is_empty())).collect();
+    let is_dated = lines.iter().any(|it| it.at_ms > 0);
+    let headers: Vec<&str> =
+        is_dated.then_some("When").into_iter().chain(columns.iter().map(|it| it.0)).collect();
+    let rows = html! {
+        @for it in lines {
+            tr {
+                @if is_dated { td { (when(it.at_ms, request.now)) } }
+                @for (_, text) in &columns { td { (prose(text(it))) } }
+            }
+        }
+    };
+    html! { div.records { (table(part, &headers, &rows)) } }
+}
+
+fn form(request: &PageRequest) -> Markup {
+    html! {
+        form.audit-filter action="/ui/evidence" {
+            (field("search", "Identity", &html! {
+                input id="search" name="identity" value=(request.asked("identity")) required;
+            }))
+            (field("from", "Records since", &html! {
+                input id="from" name="from" value=(request.asked("from")) placeholder="90d, or 2027-01-31";
+            }))
+            button { "Show" }
+        }
+    }
+}
+
+fn files(identity: &str, from: &str) -> Markup {
+    html! { a href=(address(identity, from, "csv")) { "CSV" } " · " a href=(address(identity, from, "json")) { "JSON" } }
+}
+
+fn address(identity: &str, from: &str, format: &str) -> String {
+    let all = [("identity", identity), ("from", from), ("format", format)];
+    let params: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+    format!("/ui/evidence?{}", serde_urlencoded::to_string(params).unwrap_or_default())
+}

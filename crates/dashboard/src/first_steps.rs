@@ -1,0 +1,159 @@
+//! The getting-started guide that leads from an empty cluster to its first rotation. Progress is derived from the
+//! state, and the examples use the names of existing resources.
+
+use api::resource::Kind;
+use maud::{Markup, html};
+use model::{
+    State,
+    process::rotation::Stage,
+    resource::credential::Credential,
+    time::{Span, Time},
+};
+use node::auth::permission::Action;
+
+use crate::{
+    changes::{Change, button},
+    components::{link, resource},
+    request::PageRequest,
+};
+
+/// The guide is hidden on clusters with more credentials than this.
+const FEW: usize = 10;
+const REVIEW_IN: Span = Span::days(180);
+
+const ROLES: &str = "\
+(umask 077 && openssl rand -hex 24 > revolve.password)
+psql -q -v ON_ERROR_STOP=1 <<EOF
+CREATE ROLE revolve LOGIN CREATEROLE PASSWORD '$(cat revolve.password)';
+GRANT pg_signal_backend, pg_read_all_stats TO revolve;
+CREATE ROLE first_app LOGIN;
+GRANT first_app TO revolve WITH ADMIN OPTION;
+EOF";
+
+const TARGET: &str = "\
+apiVersion: revolve/v1
+kind: Target
+metadata: {name: pg-main}
+spec:
+  provider: postgres
+  params: {host: 127.0.0.1, port: 5432, admin_user: revolve}
+  adminPassword: {file: revolve.password}";
+
+/// Whether to show the guide: the cluster is small and no rotation has published a value yet.
+pub(super) fn are_open(state: &State) -> bool {
+    state.credentials().len() <= FEW
+        && state.rotations().values().all(|row| !row.passed.contains(Stage::Publish))
+}
+
+pub(super) fn show(request: &PageRequest, state: &State) -> Markup {
+    let target = state.targets().values().next().map(|row| &row.name);
+    let mut credentials = state.credentials().values();
+    let scheduled = credentials.find_map(|row| Some((row, state.schedule_of(&row.name)?)));
+    let credential = scheduled.map(|(row, _)| row).or_else(|| state.credentials().values().next());
+    let (current_step, instructions) = match (target, credential, scheduled) {
+        (_, _, Some((row, schedule))) => (3, rotate(request, row, schedule.name.as_str())),
+        (_, Some(row), None) => (2, declare_schedule(row.name.as_str())),
+        (Some(target), None, None) => (1, declare_credential(target.as_str(), request.now)),
+        (None, None, None) => (0, declare_target()),
+    };
+    let steps = [
+        (
+            "Declare a target",
+            Kind::Target,
+            credential.map(|row| &row.target).or(target).map(|it| it.as_str()),
+        ),
+        ("Declare a credential", Kind::Credential, credential.map(|row| row.name.as_str())),
+        ("Declare a schedule", Kind::Schedule, scheduled.map(|(_, it)| it.name.as_str())),
+        ("Rotate", Kind::Schedule, None),
+    ];
+    html! {
+        section #first-steps {
+            h2 { "Your first rotation" }
+            p {
+                "Run the commands where " code { "revolve status" } " answers; this page follows."
+                @if !request.may(Action::Apply) { " They need the token of an admin or operator." }
+            }
+            ol.first-steps {
+                @for (at, (title, kind, name)) in steps.into_iter().enumerate() {
+                    li id={ "first-step-" (at) } aria-current=[(at == current_step).then_some("step")] {
+                        b { (title) }
+                        @if let Some(name) = name { " " span.good { "✓ done" } ": " (resource(kind, name)) }
+                        @if at == current_step { (instructions) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn declare_target() -> Markup {
+    html! {
+        p {
+            "A target is a system that accepts logins. This example takes a PostgreSQL; " code { "revolve target explain --help" }
+            " names the other kinds. Make a role for Revolve, and one to try it on:"
+        }
+        pre { code { (ROLES) } }
+        p { "Then declare it, with the host and port at which the nodes reach it:" }
+        (apply(TARGET))
+    }
+}
+
+fn declare_credential(target: &str, now: Time) -> Markup {
+    let review = now.plus(REVIEW_IN).to_string();
+    let review = review.split('T').next().unwrap_or_default();
+    let documents = format!(
+        "apiVersion: revolve/v1
+kind: Identity
+metadata: {{name: first-app}}
+spec:
+  owner: my-team
+  purpose: tries Revolve
+  workload: first-app
+  environment: test
+  reviewBy: {review}
+---
+apiVersion: revolve/v1
+kind: Credential
+metadata: {{name: first-app}}
+spec:
+  identity: first-app
+  target: '{target}'
+  usernames: [first_app]"
+    );
+    html! {
+        p {
+            "A credential is a login at the target, and its identity says who answers for it. Name a user that exists there and that \
+             nothing depends on: its password will change."
+        }
+        (apply(&documents))
+    }
+}
+
+fn declare_schedule(credential: &str) -> Markup {
+    let document = format!(
+        "apiVersion: revolve/v1
+kind: Schedule
+metadata: {{name: '{credential}'}}
+spec:
+  credential: '{credential}'
+  timing: {{cron: '0 9 * * 1', timeZone: UTC}}"
+    );
+    html! { p { "This one rotates it each Monday:" } (apply(&document)) }
+}
+
+fn rotate(request: &PageRequest, row: &Credential, schedule: &str) -> Markup {
+    html! {
+        @if let Some(id) = row.rotation {
+            p { "It has begun: follow " (link(&format!("/ui/rotations/{id}"), &id.to_string())) "." }
+        } @else {
+            p { "See that nothing is missing, then rotate without waiting for the schedule:" }
+            pre { code { "revolve credential check " (row.name) "\nrevolve schedule trigger " (schedule) " --wait" } }
+            (button(request, Change::Trigger, schedule))
+        }
+        p { "Afterwards an admin reads the new value with " code { "revolve secret get " (row.name) } "." }
+    }
+}
+
+fn apply(documents: &str) -> Markup {
+    html! { pre { code { "revolve apply -f - <<'EOF'\n" (documents) "\nEOF" } } }
+}

@@ -1,0 +1,167 @@
+//! Background for an approver's decision or review: the owners and environments at the target, the role's rights, and
+//! the requester's earlier grants.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use api::document::Tone;
+use maud::{Markup, html};
+use model::{
+    State,
+    finding::Kind,
+    name::TargetName,
+    process::grant::{Grant, GrantStage},
+    time::Span,
+};
+
+use super::{
+    rights::{Answer, RoleRights},
+    standing,
+};
+use crate::{
+    components::{badge, link, prose, table, when},
+    history::scan,
+    layout::PageError,
+    request::PageRequest,
+};
+
+/// Display limits for names in a list, rights of a role, and earlier grants.
+const NAMES: usize = 8;
+const RIGHTS: usize = 30;
+const EARLIER: usize = 5;
+const RECENT: Span = Span::days(30);
+
+/// The environments and owners of the identities that have logins at a target.
+#[derive(Default)]
+pub(super) struct Tenants {
+    pub(super) environments: BTreeSet<String>,
+    owners: BTreeSet<String>,
+}
+
+/// Returns the tenants of each of `targets` that has credentials or lease templates.
+pub(super) async fn tenants(
+    request: &PageRequest,
+    state: &Arc<State>,
+    targets: BTreeSet<TargetName>,
+) -> Result<BTreeMap<TargetName, Tenants>, PageError> {
+    if targets.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    scan(request, state, move |state, _| {
+        let permanent = state.credentials().values().map(|row| (&row.target, &row.identity));
+        let leased =
+            state.templates().values().flat_map(|row| row.identities.iter().map(|it| (&row.target, it)));
+        let mut found: BTreeMap<&TargetName, (BTreeSet<&str>, BTreeSet<&str>)> = BTreeMap::new();
+        for (target, identity) in permanent.chain(leased).filter(|(target, _)| targets.contains(*target)) {
+            let Some(identity) = state.identities().get(identity) else { continue };
+            let (environments, owners) = found.entry(target).or_default();
+            environments.insert(&identity.environment);
+            owners.insert(&identity.owner);
+        }
+        let owned = |all: BTreeSet<&str>| all.into_iter().map(str::to_owned).collect();
+        let tenants =
+            |(environments, owners)| Tenants { environments: owned(environments), owners: owned(owners) };
+        found.into_iter().map(|(target, it)| (target.clone(), tenants(it))).collect()
+    })
+    .await
+}
+
+pub(super) fn names(all: &BTreeSet<String>) -> Markup {
+    html! {
+        @if all.is_empty() { "unknown" }
+        (all.iter().take(NAMES).map(String::as_str).collect::<Vec<_>>().join(", "))
+        @if all.len() > NAMES { " and " (all.len() - NAMES) " more" }
+    }
+}
+
+/// Renders the background of a grant. The target is queried for the role's rights only if `may_decide` is set.
+pub(super) async fn of(
+    request: &PageRequest,
+    state: &Arc<State>,
+    row: &Grant,
+    may_decide: bool,
+) -> Result<Markup, PageError> {
+    let tenants = tenants(request, state, [row.target.clone()].into()).await?.remove(&row.target);
+    let object = format!("target/{}/{}", row.target, row.role);
+    let privilege_finding =
+        state.findings().values().find(|it| it.kind == Kind::PrivilegeGrown && it.object == object);
+    Ok(html! {
+        h2 { "What it opens" }
+        dl id="opens" {
+            @if let Some(tenants) = &tenants {
+                dt { "Environment" } dd { strong { (names(&tenants.environments)) } }
+                dt { "Owners" } dd { (names(&tenants.owners)) }
+            } @else {
+                dt { "Environment" } dd { "Unknown: no identity has a credential or a lease template at this target." }
+            }
+            @if may_decide { dt { "The role may" } dd { (rights(RoleRights::of(request.context(), &row.target, &row.role))) } }
+            @if let Some(privilege_finding) = privilege_finding {
+                dt { "Changed" } dd { (badge(Tone::Warn, "more rights")) " " (prose(&privilege_finding.text)) ", " (when(privilege_finding.since.0, request.now)) }
+            }
+        }
+        (earlier(request, state, row))
+    })
+}
+
+fn rights(status: Answer) -> Markup {
+    html! {
+        @match status {
+            Answer::Awaited => "The target is being asked. Its answer appears here in a moment.",
+            Answer::Untold => "The target does not list the rights of this role. Ask its owners.",
+            Answer::Failed(error) => { (badge(Tone::Warn, "unknown")) " The target did not say: " (prose(&error)) },
+            Answer::Rights(rights) if rights.is_empty() => "The target lists no rights for it.",
+            Answer::Rights(rights) => ul.rights {
+                @for right in rights.iter().take(RIGHTS) { li { code { (right) } } }
+                @if rights.len() > RIGHTS { li { "and " (rights.len() - RIGHTS) " more" } }
+            },
+        }
+    }
+}
+
+fn earlier(request: &PageRequest, state: &State, row: &Grant) -> Markup {
+    let before = state.grants().range(..row.id).rev().map(|(_, it)| it);
+    let previous: Vec<&Grant> =
+        before.filter(|it| state.is_same_person(&it.requester, &row.requester)).collect();
+    let recent = previous.iter().filter(|it| request.now.since(it.requested) <= RECENT).count();
+    let count = |stage: GrantStage| previous.iter().filter(|it| it.stage == stage).count();
+    let rows = html! {
+        @for grant in previous.iter().take(EARLIER) {
+            tr {
+                td { (link(&format!("/ui/grants/{}", grant.id), &grant.id.to_string())) }
+                td { (when(grant.requested.0, request.now)) }
+                td { (grant.role) " at " (grant.target) }
+                td { (grant.reason) }
+                td { (standing(grant)) @if let Some(review) = &grant.review { " " (review.by) ": " (review.note) } }
+            }
+        }
+    };
+    html! {
+        h2 { "Earlier access of " (row.requester) }
+        @if previous.is_empty() { p { "None is on record." } }
+        @else {
+            p {
+                (previous.len()) " on record, " (recent) " in the last 30 days: " (count(GrantStage::Denied)) " denied, "
+                (count(GrantStage::AwaitingReview)) " not reviewed."
+            }
+            div.records { (table("Earlier requests", &["Grant", "Requested", "Where", "Reason", "State"], &rows)) }
+            @if previous.len() > EARLIER { p { "and " (previous.len() - EARLIER) " more" } }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_of_rights_is_truncated_and_escaped() {
+        let all = (0..RIGHTS + 2).map(|at| format!("SELECT on <t{at:02}>")).collect();
+        let shown = rights(Answer::Rights(Arc::new(all))).into_string();
+        assert!(
+            shown.contains("<code>SELECT on &lt;t00&gt;</code>") && shown.contains("and 2 more"),
+            "{shown}"
+        );
+    }
+}

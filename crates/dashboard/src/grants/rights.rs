@@ -1,0 +1,84 @@
+//! Fetches the rights of a break-glass role from its target.
+//!
+//! The state holds only fingerprints of rights, so the target is queried when an approver needs them, and the result
+//! is cached for a minute. Pages never wait for the query.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use model::name::TargetName;
+use node::reconcile::{task, task::TaskError};
+use provider_sdk::Fault;
+
+use crate::DashboardContext;
+
+const TTL: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// A result older than this is discarded, and is not shown even while a new one is being fetched.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+
+#[derive(Clone)]
+pub(super) enum Answer {
+    Awaited,
+    Rights(Arc<BTreeSet<String>>),
+    /// The target does not report the rights of this role.
+    Untold,
+    Failed(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RoleRightsError {
+    #[error("targets are not contacted until the restore is confirmed")]
+    RestoreUnconfirmed,
+    #[error(transparent)]
+    Task(#[from] TaskError),
+    #[error(transparent)]
+    Target(#[from] Fault),
+}
+
+type Answers = BTreeMap<(TargetName, String), (Instant, Answer)>;
+
+#[derive(Default)]
+pub(crate) struct RoleRights(Mutex<Answers>);
+
+impl RoleRights {
+    /// Returns the cached result, and starts a refresh in the background if it is missing or has expired.
+    pub(super) fn of(context: &Arc<DashboardContext>, target: &TargetName, role: &str) -> Answer {
+        let key = (target.clone(), role.to_owned());
+        let mut entries = context.role_rights.lock();
+        entries.retain(|_, (updated, _)| updated.elapsed() < FORGOTTEN_AFTER);
+        let last = match entries.get(&key) {
+            Some((updated, status)) if updated.elapsed() < TTL => return status.clone(),
+            Some((_, status)) => status.clone(),
+            None => Answer::Awaited,
+        };
+        entries.insert(key.clone(), (Instant::now(), last.clone()));
+        let context = Arc::clone(context);
+        tokio::spawn(async move {
+            let result = ask(&context, &key.0, &key.1).await;
+            let status = result.unwrap_or_else(|error| Answer::Failed(error.to_string()));
+            context.role_rights.lock().insert(key, (Instant::now(), status));
+        });
+        last
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Answers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn ask(context: &DashboardContext, target: &TargetName, role: &str) -> Result<Answer, RoleRightsError> {
+    let state = context.consensus.local();
+    if state.is_observing() {
+        return Err(RoleRightsError::RestoreUnconfirmed);
+    }
+    let check = task::check(&state, &*context.keys, target, None)?;
+    let watched = Some([role.to_owned()].into());
+    let survey = workers::survey(check, watched, Arc::clone(&context.tools), TIMEOUT).await?;
+    let accounts = survey.and_then(|survey| survey.accounts);
+    let rights = accounts.and_then(|mut accounts| accounts.rights.remove(role));
+    Ok(rights.map_or(Answer::Untold, |rights| Answer::Rights(Arc::new(rights))))
+}

@@ -1,0 +1,167 @@
+//! Interprets and renders a single audit record: whether a person made it, and which object it is about.
+
+use std::borrow::Cow;
+
+use api::{document::Tone, resource::Kind};
+use maud::{Markup, html};
+use model::{
+    State,
+    access::token::Role,
+    audit::AuditRecord,
+    command::who,
+    name::{GrantId, RevocationId, RotationId},
+};
+
+use crate::components::badge;
+
+/// Actions that only machines perform. Used to classify a record whose token no longer exists.
+const ROUTINE: [&str; 10] = [
+    "lease.issue",
+    "lease.renew",
+    "lease.show",
+    "gate.admit",
+    "task.start",
+    "task.step",
+    "job.start",
+    "token.renew",
+    "consumer.stream",
+    "worker.enroll",
+];
+
+/// The phrase for each action, shown between the person's name and the object.
+const VERBS: [(&str, &str); 28] = [
+    ("schedule.pause", "paused"),
+    ("schedule.resume", "resumed"),
+    ("schedule.trigger", "started a rotation by"),
+    ("rotation.abort", "rolled back"),
+    ("rotation.retry", "retried"),
+    ("rotation.confirm", "confirmed"),
+    ("revocation.create", "revoked"),
+    ("revocation.lift", "lifted the hold"),
+    ("feed.waive", "waived an acknowledgement of"),
+    ("consumer.replay", "resent events to"),
+    ("breakglass.request", "requested break-glass at"),
+    ("breakglass.approve", "approved"),
+    ("breakglass.deny", "denied"),
+    ("breakglass.end", "ended"),
+    ("breakglass.reveal", "saw the login of"),
+    ("breakglass.review", "reviewed"),
+    ("identity.lock", "locked"),
+    ("identity.unlock", "unlocked"),
+    ("identity.review", "reviewed"),
+    ("identity.risk", "set the risk of"),
+    ("credential.release", "released"),
+    ("resource.label", "labelled"),
+    ("finding.close", "closed"),
+    ("lease.end", "ended"),
+    ("owner.leave", "recorded the departure of"),
+    ("secret.read", "read the secret of"),
+    ("token.issue", "issued"),
+    ("token.revoke", "revoked"),
+];
+
+/// Whether a person made the record, as opposed to a node, consumer, workload or other machine.
+pub(crate) fn is_by_person(state: &State, record: &AuditRecord) -> bool {
+    let (principal, token) = who(&record.actor);
+    if principal == "system" || principal.starts_with("node-") {
+        return false;
+    }
+    let token = token.unwrap_or(principal).parse().ok().and_then(|name| state.tokens().get(&name));
+    // Ignore a token that was issued later under the same name.
+    match token.filter(|token| token.principal == principal && token.issued <= record.at) {
+        Some(token) => matches!(token.role, Role::Admin | Role::Operator | Role::Approver | Role::Auditor),
+        None => !ROUTINE.contains(&record.action.as_str()),
+    }
+}
+
+/// Returns the object whose page covers `object`, such as `credential/db` for `version/db@3`.
+pub(super) fn subject(object: &str) -> Cow<'_, str> {
+    let end = object.match_indices(['/', '@']).nth(1).map_or(object.len(), |(at, _)| at);
+    match object[..end].split_once('/') {
+        Some(("version", name)) => format!("credential/{name}").into(),
+        Some(("lease", id)) => format!("grant/{id}").into(),
+        _ => object[..end].into(),
+    }
+}
+
+/// Returns the phrase for the record's action, or the raw action name if it has no phrase or was refused.
+pub(crate) fn verb(record: &AuditRecord) -> &str {
+    let action = record.action.as_str();
+    if record.refused.is_some() {
+        return action;
+    }
+    match action.rsplit_once('.') {
+        Some((_, "put")) => "declared",
+        Some((_, "remove")) => "removed",
+        _ => VERBS.iter().find(|(name, _)| *name == action).map_or(action, |(_, verb)| verb),
+    }
+}
+
+/// Describes the object behind an ID such as `rot-7`, if it is still in the state.
+pub(crate) fn meaning(state: &State, object: &str) -> Option<String> {
+    match object.split_once('/')? {
+        ("rotation", id) => Some(format!("of {}", state.rotations().get(&id.parse().ok()?)?.credential)),
+        ("revocation", id) => Some(format!("of {}", state.revocations().get(&id.parse().ok()?)?.subject)),
+        ("grant" | "lease", id) => {
+            let row = state.grants().get(&id.parse().ok()?)?;
+            Some(format!("for {} as {} at {}", row.requester, row.role, row.target))
+        }
+        _ => None,
+    }
+}
+
+/// Renders the record's action and its object.
+pub(crate) fn deed(state: &State, record: &AuditRecord) -> Markup {
+    html! {
+        @if let Some(code) = &record.refused { (badge(Tone::Bad, &format!("refused: {code}"))) " " }
+        (verb(record)) " "
+        @match page_of(state, &subject(&record.object)) {
+            Some(page) => a href=(page) { (record.object) },
+            None => (record.object),
+        }
+        @if let Some(description) = meaning(state, &record.object) { " " small { (description) } }
+    }
+}
+
+/// Renders a record's detail text, linking the IDs of rotations, revocations and grants.
+pub(crate) fn detail(state: &State, text: &str) -> Markup {
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '-';
+    let page = |word: &str| {
+        let kind = match word.split_once('-')?.0 {
+            "rot" => "rotation",
+            "rev" => "revocation",
+            "bg" => "grant",
+            _ => return None,
+        };
+        page_of(state, &format!("{kind}/{word}"))
+    };
+    html! {
+        @for piece in text.split_inclusive(is_separator) {
+            @let word = piece.trim_end_matches(is_separator);
+            @match page(word) {
+                Some(page) => { a href=(page) { (word) } (piece[word.len()..]) },
+                None => (piece),
+            }
+        }
+    }
+}
+
+/// Returns the URL of the object's page, or `None` if it has no page or no longer exists.
+fn page_of(state: &State, object: &str) -> Option<String> {
+    let (noun, name) = object.split_once('/')?;
+    let (segment, exists) = match noun {
+        "rotation" => ("rotations".to_owned(), state.rotations().contains(&name.parse::<RotationId>().ok()?)),
+        "revocation" => {
+            ("revocations".to_owned(), state.revocations().contains(&name.parse::<RevocationId>().ok()?))
+        }
+        "grant" => {
+            let id: GrantId = name.parse().ok()?;
+            (if id.is_lease() { "leases" } else { "grants" }.to_owned(), state.grants().contains(&id))
+        }
+        _ => {
+            let kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == noun)?;
+            (kind.plural(), kind.contains(state, name).ok()?)
+        }
+    };
+    exists.then(|| format!("/ui/{segment}/{name}"))
+}

@@ -1,0 +1,206 @@
+//! Tests of object histories, and a fixture that the audit, evidence and grant tests share.
+
+use axum::{
+    Router,
+    body::{Body, to_bytes},
+    http::{Request, StatusCode},
+    response::Response,
+};
+use model::{
+    access::token::Role,
+    command::{
+        Command, EdgeRefusal, LockIdentity, PauseSchedule, PutSchedule, RecordRead, RecordRefusals,
+        TriggerSchedule, acting,
+    },
+    resource::schedule::{Misfire, RotationPolicy},
+    time::{Span, Time},
+    timing::Timing,
+};
+use node::{testing, testing::Node};
+use tower::ServiceExt as _;
+
+use super::{
+    READ,
+    index::{Among, AuditIndex, Search},
+    related::Related,
+};
+use crate::routes;
+
+#[tokio::test]
+async fn an_operator_sees_who_changed_an_object_and_why_and_nothing_else_of_the_log() {
+    let site = Site::start();
+    site.act("olga", TriggerSchedule { name: "nightly".parse().unwrap() });
+    site.pause("olga", "<b>maintenance</b>");
+    site.act(
+        "admin",
+        RecordRead {
+            credential: "orders-db".parse().unwrap(),
+            version: 1,
+            reader: None,
+            address: String::new(),
+        },
+    );
+    site.refuse("mallory", "credential/orders-db", 1);
+    site.act("admin", LockIdentity { name: "orders".parse().unwrap(), reason: "laptop stolen".into() });
+
+    let credential = site.part("operator", "/ui/credentials/orders-db", "history").await;
+    for expected in [
+        "<strong>olga</strong> paused",
+        "&lt;b&gt;maintenance",
+        "<strong>admin</strong> locked",
+        "laptop stolen",
+    ] {
+        assert!(credential.contains(expected), "no {expected} in {credential}");
+    }
+    for hidden in ["mallory", "read the secret", "other-db", "/ui/audit"] {
+        assert!(!credential.contains(hidden), "{hidden} in {credential}");
+    }
+    let rotation = site.part("operator", "/ui/rotations/rot-1", "history").await;
+    assert!(
+        rotation.contains("<strong>olga</strong> started a rotation") && !rotation.contains("paused"),
+        "{rotation}"
+    );
+    let identity = site.part("auditor", "/ui/identities/orders", "history").await;
+    assert!(
+        identity.contains(r#"href="/ui/revocations/rev-1""#) && identity.contains("/ui/audit?object="),
+        "{identity}"
+    );
+    assert!(site.part("approver", "/ui/revocations/rev-1", "history").await.contains("laptop stolen"));
+}
+
+#[tokio::test]
+async fn a_limited_token_sees_only_history_within_its_limits() {
+    let site = Site::start();
+    site.node.issue_within("own", Role::Operator, None, None, &["test"]);
+    site.node.issue_within("other", Role::Operator, None, None, &["production"]);
+    site.pause("olga", "maintenance");
+    assert!(site.part("own", "/ui", "since").await.contains("maintenance"));
+    let other = site.part("other", "/ui", "since").await;
+    assert!(!other.contains("maintenance") && !other.contains("orders"), "{other}");
+}
+
+#[tokio::test]
+async fn the_home_page_shows_what_others_did_since_the_last_visit() {
+    let site = Site::start();
+    site.pause("olga", "before the visit");
+    let first = site.ask("operator", "/ui/cluster", "").await;
+    let mut cookies = first.headers().get_all("set-cookie").iter().map(|it| it.to_str().unwrap());
+    let seen = cookies.find(|it| it.starts_with("seen-")).unwrap().split(';').next().unwrap();
+    assert!(site.part("operator", "/ui", "since").await.contains("last 24 hours"));
+
+    site.node.cluster.advance(Span::hours(9));
+    site.act("operator", TriggerSchedule { name: "nightly".parse().unwrap() });
+    site.act("olga", LockIdentity { name: "orders".parse().unwrap(), reason: "during the night".into() });
+    site.node.issue("newcomer", Role::Admin, None, None);
+    let since = section(&text(site.ask("operator", "/ui", seen).await).await, "since");
+    assert!(since.contains("Since you were last here") && since.contains("during the night"), "{since}");
+    for hidden in ["before the visit", "started a rotation", "newcomer"] {
+        assert!(!since.contains(hidden), "{hidden} in {since}");
+    }
+}
+
+#[tokio::test]
+async fn a_search_is_bounded_and_the_index_skips_records_of_nodes() {
+    let site = Site::start();
+    site.pause("olga", "long ago");
+    site.refuse("node-1", "credential/orders-db", 2 * READ as usize);
+    let (state, index) = (site.node.context.consensus.local(), AuditIndex::default());
+    let related = Related::to(&state, "schedule/nightly");
+    let find = |among: Among| {
+        let search = Search {
+            among,
+            from: Time(0),
+            until: Time::MAX,
+            before: u64::MAX,
+            most_found: 9,
+            most_read: READ,
+        };
+        let found = index.search(&state, &search, |it| related.contains(it));
+        (found.records.into_iter().map(|it| it.action).collect::<Vec<_>>(), found.stopped)
+    };
+    let (actions, stopped) = find(related.among());
+    assert!(actions.is_empty() && stopped.unwrap().0 >= state.audit_head().sequence - READ);
+    index.fill(&state, || false);
+    for among in [related.among(), Among::People] {
+        assert_eq!(find(among), (vec!["schedule.pause".to_owned(), "schedule.put".to_owned()], None));
+    }
+}
+
+/// A node with the credentials `orders-db` and `other-db` of identity `orders`, a schedule `nightly` for the first,
+/// and an operator `olga`.
+pub(crate) struct Site {
+    pub(crate) node: Node,
+    pages: Router,
+}
+
+impl Site {
+    pub(crate) fn start() -> Self {
+        let node = Node::start_upgraded();
+        node.issue("olga", Role::Operator, None, None);
+        testing::declare(&node.cluster, &node.context.keys, ["orders-db", "other-db"].map(str::to_owned));
+        let site = Self { pages: routes(&node.context), node };
+        let schedule = PutSchedule {
+            name: "nightly".parse().unwrap(),
+            credential: "orders-db".parse().unwrap(),
+            timing: Timing::Every { period: Span::days(30), phase: Span(0) },
+            jitter: Span(0),
+            misfire: Misfire::RunOnce,
+            policy: RotationPolicy::default(),
+            overlap_min: Span(0),
+            window: None,
+            stagger: None,
+            max_delay: Span(0),
+            job_wait: Span(0),
+            overlap_quiet: Span(0),
+        };
+        site.act("admin", schedule);
+        site
+    }
+
+    pub(crate) fn act(&self, person: &str, command: impl Into<Command>) {
+        self.node.cluster.apply(&acting(person, &person.parse().unwrap()), command.into()).unwrap();
+    }
+
+    pub(crate) fn pause(&self, person: &str, reason: &str) {
+        self.act(
+            person,
+            PauseSchedule { name: "nightly".parse().unwrap(), reason: reason.into(), until: None },
+        );
+    }
+
+    /// Appends `records` refusals to the audit log.
+    pub(crate) fn refuse(&self, actor: &str, object: &str, records: usize) {
+        let (action, code) = ("resource.remove".to_owned(), "permission_denied".to_owned());
+        let refusal = EdgeRefusal { actor: actor.into(), action, object: object.into(), code, count: 1 };
+        self.node
+            .cluster
+            .apply("node-1", RecordRefusals { refusals: vec![refusal; records] }.into())
+            .unwrap();
+    }
+
+    pub(crate) async fn ask(&self, reader: &str, path: &str, cookie: &str) -> Response {
+        let call = self.node.request(reader, ());
+        let token = call.metadata().get("authorization").unwrap().to_str().unwrap().replace("Bearer ", "");
+        let request = Request::get(path).header("cookie", format!("revolve={token}; {cookie}"));
+        self.pages.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
+    }
+
+    pub(crate) async fn read(&self, reader: &str, path: &str) -> String {
+        let response = self.ask(reader, path, "").await;
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+        text(response).await
+    }
+
+    async fn part(&self, reader: &str, path: &str, id: &str) -> String {
+        section(&self.read(reader, path).await, id)
+    }
+}
+
+pub(crate) async fn text(response: Response) -> String {
+    String::from_utf8(to_bytes(response.into_body(), usize::MAX).await.unwrap().to_vec()).unwrap()
+}
+
+fn section(page: &str, id: &str) -> String {
+    let (_, rest) = page.split_once(&format!(r#"id="{id}""#)).unwrap_or_else(|| panic!("no {id} in {page}"));
+    rest.split("</section>").next().unwrap().to_owned()
+}

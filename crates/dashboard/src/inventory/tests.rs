@@ -1,0 +1,383 @@
+//! HTTP tests of the list pages, the detail pages and their forms.
+
+use axum::{
+    Router,
+    body::Body,
+    http::{Request, StatusCode},
+    response::Response,
+};
+use model::{
+    access::token::Role,
+    command::{
+        Acknowledge, Command, PutConsumer, PutCredential, PutIdentity, PutSchedule, PutTarget, Revoke,
+        SetLabels, TriggerSchedule,
+    },
+    feed::{
+        event::{ReasonCode, Subject},
+        receipt::{Answer, Receipt},
+    },
+    resource::{
+        consumer::Subscription,
+        credential::Strategy,
+        schedule::{Misfire, RotationPolicy},
+    },
+    time::{Span, Time},
+    timing::Timing,
+};
+use node::{consensus::Consensus as _, testing, testing::Node};
+use tower::ServiceExt as _;
+
+use crate::{
+    routes,
+    tests::{get, text},
+};
+
+struct Fleet {
+    node: Node,
+    pages: Router,
+}
+
+#[tokio::test]
+async fn search_matches_every_field_and_the_labels_of_the_identity() {
+    let fleet = Fleet::start();
+    for (query, expected) in [
+        ("", &["cart", "orders-a", "orders-b", "till"][..]),
+        ("q=checkout0", &["cart"]),
+        ("q=CHECKOUT+production", &["cart", "till"]),
+        ("q=checkout+test", &[]),
+        ("q=payments+erp", &["till"]),
+        ("q=owner:orders", &["orders-a", "orders-b"]),
+        ("q=target:orders", &[]),
+        ("q=tier%3D1", &["cart"]),
+        ("q=tier%3D10", &["till"]),
+        ("label=tier%3D1", &["cart"]),
+        ("label=tier", &["cart", "till"]),
+        ("owner=payments&target=db", &["cart"]),
+        ("environment=Test&after=orders-a", &["orders-b"]),
+        ("state=without+a+schedule", &["cart", "till"]),
+        ("mine=1", &[]),
+    ] {
+        assert_eq!(fleet.listed("operator", query).await, expected, "{query}");
+    }
+    fleet.node.issue("team-payments", Role::Auditor, None, None);
+    assert_eq!(fleet.listed("team-payments", "mine=1").await, ["cart", "till"]);
+    assert!(fleet.read("operator", "/ui/credentials?q=payments").await.contains("<strong>2</strong> of 4"));
+    let identities = fleet.read("operator", "/ui/identities?q=tier%3D1+production").await;
+    assert!(identities.contains("/ui/identities/checkout") && !identities.contains("/ui/identities/orders"));
+    let too_long = format!("/ui/credentials?q={}", "a+".repeat(40));
+    assert_eq!(get(&fleet.pages, &too_long, &fleet.cookie("admin")).await.status(), StatusCode::BAD_REQUEST);
+}
+
+#[tokio::test]
+async fn the_list_sorts_pages_and_draws_the_age() {
+    let fleet = Fleet::start();
+    for (sort, expected) in [
+        ("-name", ["till", "orders-b", "orders-a", "cart"]),
+        ("age", ["orders-a", "orders-b", "cart", "till"]),
+        ("next", ["orders-b", "orders-a", "cart", "till"]),
+        ("state", ["cart", "till", "orders-a", "orders-b"]),
+        ("-owner", ["cart", "till", "orders-a", "orders-b"]),
+        ("-target", ["till", "cart", "orders-a", "orders-b"]),
+    ] {
+        assert_eq!(fleet.listed("operator", &format!("sort={sort}")).await, expected, "{sort}");
+    }
+    fleet.node.cluster.advance(Span::hours(2));
+    let page = fleet.read("auditor", "/ui/credentials").await;
+    assert!(page.contains("2h of 30d<") && page.contains("2h of 1h, <strong class=\"bad\">late"), "{page}");
+    assert!(!page.contains("/ui/do/"));
+    fleet.adopt((0..120).map(|at| format!("more-{:03}", 119 - at)));
+    let second = fleet.listed("operator", "q=more&sort=age&from=50").await;
+    assert_eq!(second, (20..70).rev().map(|at| format!("more-{at:03}")).collect::<Vec<_>>());
+    assert!(fleet.read("operator", "/ui/credentials?q=more").await.contains("and 70 more"));
+    assert!(fleet.read("operator", "/ui/targets/db").await.contains("and 113 more"));
+}
+
+#[tokio::test]
+async fn a_bulk_change_is_deduplicated_applied_once_and_reported_per_object() {
+    let fleet = Fleet::start();
+    let selected = [
+        ("many", "1"),
+        ("credential", "orders-a orders-b"),
+        ("credential", "cart"),
+        ("credential", "orders-a"),
+    ];
+    let confirmation_page = text(fleet.post("operator", "trigger", &selected).await).await;
+    assert!(
+        confirmation_page.contains("Rotate now: 2 selected")
+            && confirmation_page.contains("cart: it has no schedule"),
+        "{confirmation_page}"
+    );
+    assert!(fleet.node.cluster.local().rotations().is_empty());
+    fleet.put(TriggerSchedule { name: "orders-b".parse().unwrap() });
+    let confirmed = [
+        ("many", "1"),
+        ("name", value(&confirmation_page, "name")),
+        ("confirmation", value(&confirmation_page, "confirmation")),
+    ];
+    for _ in 0..2 {
+        let to = location(&fleet.post("operator", "trigger", &confirmed).await);
+        let report = fleet.read("operator", &to).await;
+        assert!(report.contains("1 of 2 accepted") && report.contains("/ui/rotations/rot-2"), "{report}");
+        assert!(report.contains("being rotated by <a href=\"/ui/rotations/rot-1\">"), "{report}");
+        assert_eq!(get(&fleet.pages, &to, &fleet.cookie("admin")).await.status(), StatusCode::NOT_FOUND);
+    }
+    assert_eq!(fleet.post("auditor", "trigger", &confirmed).await.status(), StatusCode::FORBIDDEN);
+    assert_eq!(fleet.post("admin", "approve", &confirmed).await.status(), StatusCode::BAD_REQUEST);
+}
+
+#[tokio::test]
+async fn a_bulk_revocation_requires_the_count_and_creates_one_revocation() {
+    let fleet = Fleet::start();
+    let form = |sure| {
+        let names = ("name", "orders-a orders-b");
+        [("many", "1"), names, ("confirmation", "1-0"), ("code", "hold"), ("text", "leak"), ("sure", sure)]
+    };
+    let refused = text(fleet.post("admin", "revoke", &form("3")).await).await;
+    assert!(refused.contains("value=\"leak\"") && refused.contains("<option selected>hold"), "{refused}");
+    assert!(fleet.node.cluster.local().revocations().is_empty());
+    let to = location(&fleet.post("admin", "revoke", &form("2")).await);
+    assert!(fleet.read("admin", &to).await.contains("2 of 2 accepted"));
+    assert_eq!(fleet.node.cluster.local().revocations().len(), 1);
+    assert_eq!(fleet.listed("admin", "state=on+hold").await, ["orders-a", "orders-b"]);
+}
+
+#[tokio::test]
+async fn only_possible_changes_are_offered() {
+    let fleet = Fleet::start();
+    fleet.node.issue_within("elsewhere", Role::Operator, None, None, &["production"]);
+    let path = "/ui/credentials/orders-a";
+    assert!(fleet.read("operator", path).await.contains("/ui/do/trigger"));
+    let limited = fleet.read("elsewhere", path).await;
+    assert!(["trigger", "pause", "revoke"].iter().all(|it| !limited.contains(&format!("/ui/do/{it}"))));
+    let list = fleet.read("elsewhere", "/ui/credentials").await;
+    assert!(list.contains("Select cart") && !list.contains("Select orders-a"));
+    fleet.put(TriggerSchedule { name: "orders-a".parse().unwrap() });
+    let page = fleet.read("operator", path).await;
+    assert!(
+        !page.contains("/ui/do/trigger")
+            && page.contains("/ui/rotations/rot-1")
+            && page.contains("class=\"live\"")
+    );
+    let refused = text(fleet.post("operator", "trigger", &[("name", "orders-a")]).await).await;
+    assert!(refused.contains("href=\"/ui/rotations/rot-1\""), "{refused}");
+    assert!(!refused.contains("/ui/do/trigger") && !refused.contains("revolve rotation"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_change_redirects_only_to_a_page_of_the_dashboard() {
+    let fleet = Fleet::start();
+    for (back, to) in [("/ui/credentials/orders-a", "credentials"), ("//elsewhere.invalid/ui", "schedules")] {
+        let done =
+            fleet.post("operator", "pause", &[("name", "orders-a"), ("text", "move"), ("back", back)]).await;
+        assert_eq!(location(&done), format!("/ui/{to}/orders-a?done=pause"));
+    }
+}
+
+#[tokio::test]
+async fn locking_requires_the_name_and_the_page_shows_the_actor_and_reason() {
+    let fleet = Fleet::start();
+    let form = |sure| [("name", "orders"), ("text", "laptop stolen"), ("sure", sure)];
+    let refused = fleet.post("operator", "lock", &form("pasted-by-mistake")).await;
+    assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
+    assert!(!text(refused).await.contains("pasted-by-mistake"));
+    assert!(fleet.node.cluster.local().revocations().is_empty());
+    let page =
+        fleet.read("operator", &location(&fleet.post("operator", "lock", &form("orders")).await)).await;
+    assert!(page.contains("by operator") && page.contains("<q>laptop stolen</q>"), "{page}");
+    assert!(page.contains("/ui/do/unlock") && !page.contains("/ui/do/lock"));
+}
+
+#[tokio::test]
+async fn the_text_of_a_rotation_confirmation_is_never_echoed() {
+    let fleet = Fleet::start();
+    fleet.put(TriggerSchedule { name: "orders-a".parse().unwrap() });
+    for is_leaderless in [false, true] {
+        fleet.node.cluster.lose_leader(is_leaderless);
+        let refused = fleet.post("operator", "confirm", &[("name", "rot-1"), ("text", "s3cret-value")]).await;
+        assert!(!refused.status().is_redirection());
+        assert!(!text(refused).await.contains("s3cret-value"));
+    }
+}
+
+#[tokio::test]
+async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
+    let fleet = Fleet::start();
+    fleet.put(PutConsumer {
+        name: "gate".parse().unwrap(),
+        owner: "team-gate".into(),
+        subscription: Subscription { all: true, ..Subscription::default() },
+        required: true,
+        labels: Default::default(),
+        silence: Default::default(),
+        environment: String::new(),
+        listen_only: false,
+        gate: false,
+        instances: 0,
+        channel: Default::default(),
+    });
+    for name in ["orders-a", "orders-b"] {
+        let subject = Subject::Credential(name.parse().unwrap());
+        fleet.put(Revoke {
+            subject,
+            code: ReasonCode::KeyCompromise,
+            reason: "leak".into(),
+            ack_within: Span::minutes(1),
+        });
+    }
+    assert!(fleet.read("operator", "/ui/consumers/gate").await.contains("no answer yet"));
+    fleet.put(model::command::Deliver { upto: [("gate".parse().unwrap(), 2)].into() });
+    let receipt = Receipt::Failed { detail: "no space left".into() };
+    let answer = Answer { consumer: "gate".parse().unwrap(), receipt, ranges: vec![(2, 2)] };
+    fleet.put(Acknowledge { answers: vec![answer], instances: Vec::new() });
+    fleet.node.cluster.advance(Span::minutes(10));
+    let page = fleet.read("operator", "/ui/consumers/gate").await;
+    let (_, rows) = page.split_once("id=\"event-2\"").unwrap();
+    let (failed, late) = rows.split_once("id=\"event-1\"").unwrap();
+    assert!(
+        failed.contains("no space left") && late.split("</tr>").next().unwrap().contains("overdue"),
+        "{page}"
+    );
+    assert!(fleet.read("operator", "/ui/consumers?q=team-gate").await.contains(" failed</span>"));
+}
+
+#[tokio::test]
+async fn a_second_approver_sees_who_already_approved() {
+    let fleet = Fleet::start();
+    let ask =
+        |duration| [("login", "erp/dba"), ("duration", duration), ("ticket", "INC-1"), ("text", "outage")];
+    let refused = text(fleet.post("operator", "ask", &ask("soon")).await).await;
+    assert!(refused.contains("value=\"INC-1\"") && refused.contains("value=\"outage\""), "{refused}");
+    location(&fleet.post("operator", "ask", &ask("1h")).await);
+    location(&fleet.post("approver", "approve", &[("name", "bg-1")]).await);
+    let late = text(fleet.post("admin", "approve", &[("name", "bg-1")]).await).await;
+    assert!(late.contains("approver approved it") && late.contains("href=\"/ui/grants/bg-1\""), "{late}");
+    assert!(!late.contains("revolve breakglass") && !late.contains("/ui/do/approve"), "{late}");
+}
+
+impl Fleet {
+    /// `orders-a` and `orders-b` have a value and a schedule; `cart` and `till` of `checkout` have neither.
+    fn start() -> Self {
+        let node = Node::start_upgraded();
+        let fleet = Self { pages: routes(&node.context), node };
+        fleet.adopt(["orders-a", "orders-b"].map(str::to_owned));
+        fleet.schedule("orders-a", Span::days(30));
+        fleet.schedule("orders-b", Span::hours(1));
+        fleet.identity("checkout", "team-payments", "production");
+        fleet.put(PutTarget {
+            name: "erp".parse().unwrap(),
+            provider: "postgres".into(),
+            params: [("host".to_owned(), "localhost".to_owned()), ("port".to_owned(), "1".to_owned())].into(),
+            admin: None,
+            secrets: Default::default(),
+            break_glass_roles: vec!["dba".into()],
+            network: None,
+            profile: None,
+        });
+        fleet.credential("cart", "checkout", "db", "Checkout0");
+        fleet.credential("till", "checkout", "erp", "till");
+        fleet.label("identity/checkout", "1");
+        fleet.label("credential/till", "10");
+        fleet
+    }
+
+    fn put(&self, command: impl Into<Command>) {
+        self.node.cluster.apply("test", command.into()).unwrap();
+    }
+
+    fn adopt(&self, names: impl IntoIterator<Item = String>) {
+        testing::declare(&self.node.cluster, &self.node.context.keys, names);
+    }
+
+    fn identity(&self, name: &str, owner: &str, environment: &str) {
+        self.put(PutIdentity {
+            name: name.parse().unwrap(),
+            owner: owner.into(),
+            purpose: "takes money".into(),
+            workload: "shop".into(),
+            environment: environment.into(),
+            review_by: Time(5_000_000_000_000),
+            authentication: None,
+            autonomy: Default::default(),
+            hours: None,
+            keys_from: None,
+            declared_tasks: None,
+        });
+    }
+
+    fn credential(&self, name: &str, identity: &str, target: &str, username: &str) {
+        self.put(PutCredential {
+            name: name.parse().unwrap(),
+            identity: identity.parse().unwrap(),
+            target: target.parse().unwrap(),
+            strategy: Strategy::SingleUser { username: username.into() },
+            stores: Vec::new(),
+            workloads: Vec::new(),
+            shared: None,
+            adopt: None,
+            unrotated: None,
+            access_for: None,
+            controls: None,
+            address: None,
+        });
+    }
+
+    fn schedule(&self, name: &str, period: Span) {
+        self.put(PutSchedule {
+            name: name.parse().unwrap(),
+            credential: name.parse().unwrap(),
+            timing: Timing::Every { period, phase: Span(0) },
+            jitter: Span(0),
+            misfire: Misfire::RunOnce,
+            policy: RotationPolicy::default(),
+            overlap_min: Span(0),
+            window: None,
+            stagger: None,
+            max_delay: Span(0),
+            job_wait: Span(0),
+            overlap_quiet: Span(0),
+        });
+    }
+
+    fn label(&self, resource: &str, tier: &str) {
+        self.put(SetLabels {
+            resource: resource.into(),
+            labels: [("tier".to_owned(), tier.to_owned())].into(),
+        });
+    }
+
+    fn cookie(&self, who: &str) -> String {
+        format!("revolve={}", crate::tests::token(&self.node, who))
+    }
+
+    async fn read(&self, who: &str, path: &str) -> String {
+        let response = get(&self.pages, path, &self.cookie(who)).await;
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+        text(response).await
+    }
+
+    async fn listed(&self, who: &str, query: &str) -> Vec<String> {
+        let page = self.read(who, &format!("/ui/credentials?{query}")).await;
+        page.split("id=\"credential-")
+            .skip(1)
+            .map(|rest| rest.split('"').next().unwrap().to_owned())
+            .collect()
+    }
+
+    async fn post(&self, who: &str, change: &str, fields: &[(&str, &str)]) -> Response {
+        let request = Request::post(format!("/ui/do/{change}"))
+            .header("cookie", self.cookie(who))
+            .header("sec-fetch-site", "same-origin");
+        let body = Body::from(serde_urlencoded::to_string(fields).unwrap());
+        self.pages.clone().oneshot(request.body(body).unwrap()).await.unwrap()
+    }
+}
+
+fn location(response: &Response) -> String {
+    assert_eq!(response.status(), StatusCode::SEE_OTHER);
+    response.headers()["location"].to_str().unwrap().to_owned()
+}
+
+/// The value of a hidden field.
+fn value<'a>(page: &'a str, name: &str) -> &'a str {
+    page.split_once(&format!("name=\"{name}\" value=\"")).unwrap().1.split('"').next().unwrap()
+}

@@ -1,0 +1,137 @@
+//! Tests of the page frame and of live refreshes.
+
+use std::io::Read as _;
+
+use api::resource::Kind;
+use axum::{Router, http::Request};
+use flate2::read::GzDecoder;
+use node::testing;
+use tower::ServiceExt as _;
+
+use super::*;
+use crate::{
+    components::when,
+    tests::{empty, get, text, token},
+};
+
+#[tokio::test]
+async fn a_refresh_is_empty_if_only_the_time_has_changed() {
+    let refresh = async |shown: &str, now: u64, state: &str| {
+        let page = respond(StatusCode::OK, html! { (when(5_000, Time(now))) (state) });
+        let mut headers = HeaderMap::new();
+        headers.insert(SHOWN, shown.parse().unwrap());
+        deliver(&headers, Time(now), page).await
+    };
+    let first = refresh("-", 6_000, "waits").await;
+    let shown = said(first.headers(), SHOWN).unwrap();
+    let later = refresh(shown, 90_000, "waits").await;
+    assert_eq!((later.status(), said(later.headers(), NOW)), (StatusCode::NO_CONTENT, Some("90000")));
+    assert!(text(refresh(shown, 90_000, "done").await).await.ends_with("</small>done"));
+}
+
+#[tokio::test]
+async fn a_refresh_is_compressed_and_does_not_prolong_the_session() {
+    let (node, pages) = empty();
+    let cookie = format!("revolve={}", token(&node, "ann"));
+    let refresh = async |path: &str, cookie: &str| {
+        let request = Request::get(path).header("cookie", cookie).header(SHOWN, "-");
+        let request = request.header("accept-encoding", "br, gzip").body(Body::empty()).unwrap();
+        pages.clone().oneshot(request).await.unwrap()
+    };
+    for (path, has_content) in [("/ui/cluster", true), ("/ui/pulse", false)] {
+        let response = refresh(path, &cookie).await;
+        assert!(!response.headers().contains_key("set-cookie"), "{path}");
+        let (compressed, mut page) =
+            (to_bytes(response.into_body(), PAGE_BYTES).await.unwrap(), String::new());
+        GzDecoder::new(&compressed[..]).read_to_string(&mut page).unwrap();
+        assert!(page.contains(r#"id="count""#) && !page.contains("<nav"), "{page}");
+        assert_eq!(page.contains(r#"class="live""#), has_content, "{page}");
+        assert_eq!(refresh(path, "").await.status(), StatusCode::UNAUTHORIZED);
+    }
+}
+
+#[tokio::test]
+async fn the_menu_has_every_kind_and_shows_the_current_one() {
+    let (node, pages) = empty();
+    let cookie = format!("revolve={}", token(&node, "ann"));
+    for path in Kind::ALL.map(|kind| format!("/ui/{}", kind.plural())) {
+        let page = text(get(&pages, &path, &cookie).await).await;
+        let row = page.split(r#"<details id="more">"#).next().unwrap();
+        assert!(row.contains(&format!(r#"<a href="{path}" aria-current="page">"#)), "{path}: {row}");
+    }
+}
+
+#[tokio::test]
+async fn two_clusters_on_one_host_keep_their_sessions_apart() {
+    let (node, pages) = empty();
+    let mut jar = Jar(vec!["revolve-1=of-another-cluster".to_owned()]);
+    jar.post(&pages, "/ui/enter", &[("token", &token(&node, "ann"))]).await;
+    assert!(jar.0[1].starts_with(&format!("revolve-{:x}=", node.context.consensus.local().founded().0)));
+    assert!(jar.get(&pages, "/ui/cluster").await.contains("<h1>Cluster</h1>"));
+    jar.post(&pages, "/ui/leave", &[]).await;
+    jar.0.retain(|it| it.starts_with("revolve"));
+    assert_eq!(jar.0, ["revolve-1=of-another-cluster"]);
+}
+
+#[tokio::test]
+async fn an_interrupted_form_comes_back_filled_in_and_its_notice_shows_once() {
+    let (node, pages) = empty();
+    testing::declare(&node.cluster, &node.context.keys, ["login".to_owned()].into_iter());
+    let form = [("name", "login"), ("sure", "login"), ("code", "key-compromise"), ("text", "in a <log>")];
+    let revocations = || node.context.consensus.local().revocations().len();
+    let mut jar = Jar(Vec::new());
+
+    let enter = jar.post(&pages, "/ui/do/revoke", &form).await;
+    assert_eq!(enter, "/ui/enter?next=%2Fui%2Fcredentials%2Flogin");
+    assert!(jar.get(&pages, &enter).await.contains("nothing was done"));
+    let next = "/ui/credentials/login";
+    jar.post(&pages, "/ui/enter", &[("token", &token(&node, "ann")), ("next", next)]).await;
+    let page = jar.get(&pages, next).await;
+    assert!(page.contains(r#"name="text" value="in a &lt;log&gt;""#), "{page}");
+    assert_eq!(revocations(), 0);
+    assert!(!jar.get(&pages, next).await.contains(r#"id="draft""#));
+
+    let result = jar.post(&pages, "/ui/do/revoke", &form).await;
+    assert_eq!(revocations(), 1);
+    assert!(jar.get(&pages, &result).await.contains(r#"class="done""#));
+    assert!(!jar.get(&pages, &result).await.contains(r#"class="done""#));
+
+    jar.post(&pages, "/ui/leave", &[]).await;
+    jar.post(&pages, "/ui/do/confirm", &[("name", "rot-1"), ("text", "a pasted secret")]).await;
+    jar.post(&pages, "/ui/enter", &[("token", &token(&node, "ann"))]).await;
+    let page = jar.get(&pages, next).await;
+    assert!(page.contains(r#"value="rot-1""#) && !page.contains("pasted"), "{page}");
+}
+
+/// The cookies of a browser, each as `name=value`.
+struct Jar(Vec<String>);
+
+impl Jar {
+    async fn get(&mut self, pages: &Router, path: &str) -> String {
+        let response = get(pages, path, &self.0.join("; ")).await;
+        self.keep(&response);
+        text(response).await
+    }
+
+    /// Submits a form and returns the redirect location.
+    async fn post(&mut self, pages: &Router, path: &str, form: &[(&str, &str)]) -> String {
+        let request = Request::post(path).header("sec-fetch-site", "same-origin");
+        let request = request.header("referer", "https://node/ui/credentials/login");
+        let body = Body::from(serde_urlencoded::to_string(form).unwrap());
+        let request = request.header("cookie", self.0.join("; ")).body(body).unwrap();
+        let response = pages.clone().oneshot(request).await.unwrap();
+        self.keep(&response);
+        let location = said(response.headers(), "location").map(str::to_owned);
+        let page = text(response).await;
+        location.expect(&page)
+    }
+
+    fn keep(&mut self, response: &Response) {
+        for line in response.headers().get_all("set-cookie") {
+            let pair = line.to_str().unwrap().split(';').next().unwrap();
+            let (name, value) = pair.split_once('=').unwrap();
+            self.0.retain(|it| !it.starts_with(&format!("{name}=")));
+            self.0.extend((!value.is_empty()).then(|| pair.to_owned()));
+        }
+    }
+}

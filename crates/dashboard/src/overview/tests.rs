@@ -1,0 +1,368 @@
+//! Tests of the Now, Findings and rotation pages on a cluster with injected failures.
+
+use std::time::{Duration, Instant};
+
+use axum::{
+    Router,
+    body::Body,
+    http::{Request, StatusCode},
+};
+use model::{
+    access::token::Role,
+    command::{
+        AbortRotation, Acknowledge, Begin, Command, Deliver, Finish, PutConsumer, PutCredential, PutIdentity,
+        PutSchedule, PutTarget, Revoke, TriggerSchedule,
+    },
+    feed::{
+        event::{ReasonCode, Subject},
+        receipt::{Answer, Receipt},
+    },
+    name::{NodeId, RotationId},
+    outcome::CommandEffect,
+    process::attempt::{Failure, FailureClass, Job, Step, StepOutcome},
+    resource::{consumer::Subscription, credential::Strategy, schedule::Misfire},
+    sealed::associated,
+    time::{Span, Time},
+    timing::Timing,
+};
+use node::{consensus::Consensus as _, testing, testing::Node};
+use tower::ServiceExt as _;
+
+use crate::{
+    routes,
+    tests::{get, text, token},
+};
+
+const EXPIRED: &str = "HTTP 403: the <b>token</b> expired";
+
+#[tokio::test]
+async fn one_refused_login_is_one_cause_with_one_button_for_all() {
+    let fleet = Fleet::with(60);
+    for at in 0..60 {
+        fleet.stop(&format!("login-{at:02}"));
+    }
+    let now = fleet.read("operator", "/ui").await;
+    assert_eq!(now.matches("cause is-critical").count(), 1, "{now}");
+    for expected in
+        ["administrative login: 60 rotations stopped", "Try one, rot-1:", "Retry: all 60", "And 55 more"]
+    {
+        assert!(now.contains(expected), "{expected}: {now}");
+    }
+    assert!(
+        now.contains("1 cause needs a person") && now.contains("<title>(1)") && !now.contains("<b>token")
+    );
+    assert!(fleet.read("operator", "/ui/targets/db").await.contains("60 rotations stopped"));
+    assert!(!fleet.read("auditor", "/ui").await.contains("Try one"));
+
+    fleet.post("retry", "name=rot-1").await;
+    assert!(fleet.read("operator", "/ui").await.contains("59 rotations stopped"));
+}
+
+#[tokio::test]
+async fn a_consumer_that_failed_on_a_leak_comes_before_all_that_are_late() {
+    let fleet = Fleet::with(2);
+    fleet.stop("login-01");
+    for at in 0..119 {
+        fleet.consumer(&format!("late-{at:03}"), "team-orders");
+    }
+    fleet.consumer("reader-d", "team-search");
+    let revoked = fleet.apply(Revoke {
+        subject: Subject::Credential("login-00".parse().unwrap()),
+        code: ReasonCode::KeyCompromise,
+        reason: "seen in a log".into(),
+        ack_within: Span::minutes(1),
+    });
+    let CommandEffect::Revoked { revisions, .. } = revoked else { panic!("{revoked:?}") };
+    fleet.apply(Deliver { upto: [("reader-d".parse().unwrap(), revisions[0])].into() });
+    let failed = Answer {
+        consumer: "reader-d".parse().unwrap(),
+        receipt: Receipt::Failed { detail: "no space left on device".into() },
+        ranges: vec![(revisions[0], revisions[0])],
+    };
+    let answered = fleet.apply(Acknowledge { answers: vec![failed], instances: Vec::new() });
+    assert_eq!(answered, CommandEffect::Answered { refused: Vec::new() });
+    let early = fleet.read("operator", "/ui").await;
+    assert!(
+        early.contains("failed to act on a leak") && early.contains("119 consumers have events to answer")
+    );
+
+    fleet.node.cluster.advance(Span::minutes(2));
+    let now = fleet.read("operator", "/ui").await;
+    let order = [
+        "failed to act on a leak",
+        "no space left on device",
+        "119 consumers have not answered a revocation in time",
+        "And 114 more",
+        "1 rotation stopped",
+    ];
+    assert!(
+        order.map(|expected| now.find(expected).unwrap_or_else(|| panic!("{expected}: {now}"))).is_sorted()
+    );
+    assert!(!now.contains("Resend events"), "none of them has a webhook");
+    assert!(
+        fleet
+            .read("operator", "/ui/findings?kind=receipt-overdue&owner=team-orders")
+            .await
+            .contains("late-118")
+    );
+
+    fleet.post("waive", &format!("name=reader-d&revision={}&text=replaced", revisions[0])).await;
+    assert!(!fleet.read("operator", "/ui").await.contains("failed to act on a leak"));
+}
+
+#[tokio::test]
+async fn filters_and_the_limits_of_a_token_narrow_all_three_pages() {
+    let fleet = Fleet::with(1);
+    fleet.stop("login-00");
+    fleet.node.issue("team-orders", Role::Operator, None, None);
+    fleet.node.issue_within("staging", Role::Operator, None, None, &["staging"]);
+    for page in ["/ui", "/ui/findings", "/ui/rotations"] {
+        for (reader, query, is_shown) in [
+            ("operator", "owner=Team-Orders", true),
+            ("operator", "owner=team-search", false),
+            ("operator", "severity=critical", true),
+            ("operator", "severity=warning", false),
+            ("operator", "mine=1", false),
+            ("team-orders", "mine=1", true),
+            ("staging", "", false),
+            ("staging", "owner=team-orders", false),
+        ] {
+            let shown = fleet.read(reader, &format!("{page}?{query}")).await;
+            let shown = shown.split("id=\"since\"").next().unwrap();
+            assert_eq!(shown.contains("token&lt;/b&gt; expired"), is_shown, "{reader} at {page}?{query}");
+        }
+    }
+    assert!(!fleet.read("staging", "/ui/rotations/rot-1").await.contains("What you can do"));
+}
+
+#[tokio::test]
+async fn rotations_in_overlap_are_summarized_in_one_line() {
+    let fleet = Fleet::with(0);
+    (0..12).for_each(|at| fleet.credential(&format!("login-{at:02}"), "db"));
+    // The first rotation of each credential has no old version to wait for.
+    for at in (0..12).chain(0..12) {
+        let id = fleet.begin(&format!("login-{at:02}"));
+        for step in [Step::Install, Step::Verify, Step::Publish] {
+            fleet.finish(id, step, StepOutcome::Done { note: "done".into() });
+        }
+    }
+    let now = fleet.read("operator", "/ui").await;
+    assert!(now.contains("12 rotations</a> only wait") && !now.contains("class=\"steps\""), "{now}");
+    assert!(fleet.read("operator", "/ui/rotations/rot-13").await.contains("No required consumer can say"));
+}
+
+#[tokio::test]
+async fn a_rotation_offers_only_possible_actions() {
+    let fleet = Fleet::with(0);
+    fleet.credential("fresh", "db");
+    let id = fleet.stop("fresh");
+    let page = fleet.read("operator", "/ui/rotations/rot-1").await;
+    for expected in
+        ["install: stopped here", "has no login", "no earlier version", "/ui/do/retry", "/ui/do/abort"]
+    {
+        assert!(page.contains(expected), "{expected}: {page}");
+    }
+    assert!(!page.contains("still works") && !page.contains("end the old value"), "{page}");
+    assert!(!fleet.read("approver", "/ui/rotations/rot-1").await.contains("What you can do"));
+
+    fleet.apply(AbortRotation { id, reason: "wrong user".into() });
+    let page = fleet.read("operator", "/ui/rotations/rot-1").await;
+    assert!(page.contains("rollback: now") && page.contains("wrong user"), "{page}");
+    assert!(!page.contains("What you can do"), "{page}");
+}
+
+#[tokio::test]
+async fn a_rotation_that_waits_for_a_secret_has_no_field_to_paste_it_into() {
+    let fleet = Fleet::with(0);
+    fleet.target("paygate", "manual");
+    fleet.credential("key", "paygate");
+    let id = fleet.trigger("key");
+    fleet.finish(id, Step::Prepare, StepOutcome::Reserved { principal: "key".into() });
+    let page = fleet.read("operator", "/ui/rotations/rot-1").await;
+    assert!(page.contains("revolve rotation confirm rot-1 --evidence TICKET --secret-file FILE"), "{page}");
+    assert!(!page.contains("/ui/do/confirm"));
+    assert!(!fleet.read("operator", "/ui").await.contains("rot-1/install"), "no page has that address");
+}
+
+#[tokio::test]
+async fn the_first_steps_follow_the_state() {
+    let fleet = Fleet::empty();
+    let expect = async |expected: &str| {
+        let now = fleet.read("operator", "/ui").await;
+        assert!(now.contains(expected), "{expected}: {now}");
+    };
+    expect("kind: Target").await;
+    fleet.target("erp", "postgres");
+    expect("target: 'erp'").await;
+    fleet.apply(PutIdentity {
+        name: "orders".parse().unwrap(),
+        owner: "team-orders".into(),
+        purpose: "reads orders".into(),
+        workload: "orders-api".into(),
+        environment: "test".into(),
+        review_by: Time(5_000_000_000_000),
+        authentication: None,
+        autonomy: Default::default(),
+        hours: None,
+        keys_from: None,
+        declared_tasks: None,
+    });
+    fleet.credential("app", "erp");
+    expect("credential: 'app'").await;
+    fleet.schedule("app");
+    expect("revolve schedule trigger app --wait").await;
+    let id = fleet.begin("app");
+    expect("It has begun").await;
+    for step in [Step::Install, Step::Verify, Step::Publish] {
+        fleet.finish(id, step, StepOutcome::Done { note: "done".into() });
+    }
+    assert!(!fleet.read("operator", "/ui").await.contains("Your first rotation"));
+}
+
+#[tokio::test]
+async fn a_large_cluster_shows_its_findings_after_a_delay() {
+    let fleet = Fleet::with(5_001);
+    for name in ["login-00", "login-01"] {
+        let id = fleet.stop(name);
+        let began = Instant::now();
+        while !fleet
+            .read("operator", "/ui")
+            .await
+            .contains(&format!("{} stopped", super::counted(id.0 as usize, "rotation")))
+        {
+            assert!(began.elapsed() < Duration::from_secs(30), "{id} is not shown");
+        }
+    }
+}
+
+struct Fleet {
+    node: Node,
+    pages: Router,
+}
+
+impl Fleet {
+    fn empty() -> Self {
+        let node = Node::start_upgraded();
+        Self { pages: routes(&node.context), node }
+    }
+
+    fn with(credentials: usize) -> Self {
+        let fleet = Self::empty();
+        let names = (0..credentials).map(|at| format!("login-{at:02}"));
+        testing::declare(&fleet.node.cluster, &fleet.node.context.keys, names);
+        fleet
+    }
+
+    async fn read(&self, reader: &str, path: &str) -> String {
+        let response = get(&self.pages, path, &format!("revolve={}", token(&self.node, reader))).await;
+        assert_eq!(response.status(), StatusCode::OK, "{path}");
+        text(response).await
+    }
+
+    async fn post(&self, change: &str, form: &str) {
+        let request = Request::post(format!("/ui/do/{change}"))
+            .header("cookie", format!("revolve={}", token(&self.node, "operator")))
+            .header("sec-fetch-site", "same-origin");
+        let response = self.pages.clone().oneshot(request.body(Body::from(form.to_owned())).unwrap()).await;
+        assert_eq!(response.unwrap().status(), StatusCode::SEE_OTHER);
+    }
+
+    fn apply(&self, command: impl Into<Command>) -> CommandEffect {
+        self.node.cluster.apply("node-1", command.into()).unwrap()
+    }
+
+    fn target(&self, name: &str, provider: &str) {
+        self.apply(PutTarget {
+            name: name.parse().unwrap(),
+            provider: provider.into(),
+            params: [("host".to_owned(), name.to_owned())].into(),
+            admin: None,
+            secrets: Default::default(),
+            break_glass_roles: Vec::new(),
+            network: None,
+            profile: None,
+        });
+    }
+
+    /// Declares a credential without a value.
+    fn credential(&self, name: &str, target: &str) {
+        self.apply(PutCredential {
+            name: name.parse().unwrap(),
+            identity: "orders".parse().unwrap(),
+            target: target.parse().unwrap(),
+            strategy: Strategy::Overlapping { username: name.to_owned() },
+            stores: vec![],
+            workloads: vec![],
+            shared: None,
+            adopt: None,
+            unrotated: None,
+            access_for: None,
+            controls: None,
+            address: None,
+        });
+    }
+
+    fn consumer(&self, name: &str, owner: &str) {
+        self.apply(PutConsumer {
+            name: name.parse().unwrap(),
+            owner: owner.into(),
+            subscription: Subscription { all: true, ..Subscription::default() },
+            required: true,
+            labels: Default::default(),
+            silence: Default::default(),
+            environment: String::new(),
+            listen_only: false,
+            gate: false,
+            instances: 0,
+            channel: Default::default(),
+        });
+    }
+
+    fn schedule(&self, name: &str) {
+        self.apply(PutSchedule {
+            name: name.parse().unwrap(),
+            credential: name.parse().unwrap(),
+            timing: Timing::Every { period: Span::days(30), phase: Span(0) },
+            jitter: Span(0),
+            misfire: Misfire::RunOnce,
+            policy: Default::default(),
+            overlap_min: Span(0),
+            window: None,
+            stagger: None,
+            max_delay: Span(0),
+            job_wait: Span(0),
+            overlap_quiet: Span(0),
+        });
+    }
+
+    fn trigger(&self, name: &str) -> RotationId {
+        self.schedule(name);
+        let started = self.apply(TriggerSchedule { name: name.parse().unwrap() });
+        let CommandEffect::Started(id) = started else { panic!("{started:?}") };
+        id
+    }
+
+    /// Starts a rotation and advances it to `install`.
+    fn begin(&self, name: &str) -> RotationId {
+        let (id, credential) = (self.trigger(name), name.parse().unwrap());
+        let state = self.node.cluster.local();
+        let place = associated::version(&credential, state.next_version(&credential));
+        let sealed = self.node.context.keys.seal(&state, &"next".into(), &place).unwrap();
+        self.finish(id, Step::Prepare, StepOutcome::Prepared { principal: name.to_owned(), sealed });
+        id
+    }
+
+    fn stop(&self, name: &str) -> RotationId {
+        let id = self.begin(name);
+        let failure = Failure { class: FailureClass::WrongCredential, message: EXPIRED.into() };
+        self.finish(id, Step::Install, StepOutcome::Failed { failure, retry_after: Span(0) });
+        id
+    }
+
+    fn finish(&self, id: RotationId, step: Step, outcome: StepOutcome) {
+        let job = Job::Rotation(id);
+        let begun = self.apply(Begin { job, step, node: NodeId(1), measured: None });
+        let CommandEffect::Begun { fence } = begun else { panic!("{begun:?}") };
+        self.apply(Finish { job, fence, outcome });
+    }
+}

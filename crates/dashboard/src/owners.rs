@@ -1,0 +1,59 @@
+//! The owner filter of the revocation and calendar pages: `?owner=NAME`, `?mine=1` and the token's limits.
+
+use std::collections::{BTreeSet, HashSet};
+
+use maud::{Markup, html};
+use model::State;
+
+use crate::{request::PageRequest, search};
+
+/// Returns the owners to show, or `None` for all owners.
+pub(super) fn wanted(request: &PageRequest, state: &State) -> Option<BTreeSet<String>> {
+    let (named, is_mine) = (request.asked("owner"), !request.asked("mine").is_empty());
+    let limit = limit(request, state);
+    let mut owners: HashSet<&str> = if !named.is_empty() {
+        HashSet::from([named])
+    } else if is_mine {
+        let all = state.identities().values().map(|row| row.owner.as_str());
+        all.chain([request.caller.principal.as_str()]).collect()
+    } else if limit.is_empty() {
+        return None;
+    } else {
+        limit.iter().map(String::as_str).collect()
+    };
+    owners
+        .retain(|owner| may_see(request, state, owner) && (!is_mine || search::mine(request, state, owner)));
+    Some(owners.into_iter().map(str::to_owned).collect())
+}
+
+pub(super) fn may_see(request: &PageRequest, state: &State, owner: &str) -> bool {
+    let limit = limit(request, state);
+    limit.is_empty() || limit.iter().any(|it| it == owner)
+}
+
+/// Returns the owners that the user's token is limited to. Empty if the token has no such limit.
+pub(super) fn limit<'a>(request: &PageRequest, state: &'a State) -> &'a [String] {
+    state.tokens().get(&request.caller.token).map_or(&[], |token| token.owners.as_slice())
+}
+
+/// Renders the filter form. `preserved` names the query parameters to carry over as hidden fields.
+pub(super) fn form(request: &PageRequest, preserved: &[&str]) -> Markup {
+    html! {
+        form.search role="search" aria-label="Filter by owner" {
+            @for name in preserved.iter().filter(|name| !request.asked(name).is_empty()) {
+                input type="hidden" name=(name) value=(request.asked(name));
+            }
+            label { "Owner " input name="owner" value=(request.asked("owner")); }
+            label { input type="checkbox" name="mine" value="1" checked[!request.asked("mine").is_empty()]; " Mine" }
+            button { "Show" }
+        }
+    }
+}
+
+/// Returns the URL of `path` with the user's filter and the `extra` parameters. Empty values are omitted.
+pub(super) fn address(request: &PageRequest, path: &str, extra: &[(&str, &str)]) -> String {
+    let filter = ["owner", "mine"].map(|name| (name, request.asked(name)));
+    let pairs: Vec<_> = extra.iter().copied().chain(filter).filter(|(_, value)| !value.is_empty()).collect();
+    let query = serde_urlencoded::to_string(pairs).expect("string pairs can always be encoded");
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}

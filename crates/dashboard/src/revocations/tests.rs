@@ -1,0 +1,233 @@
+use axum::{Router, http::StatusCode};
+use model::{
+    access::token::Role,
+    command::{Acknowledge, Begin, Command, Deliver, Finish, IssueToken, PutConsumer, Revoke},
+    feed::{
+        event::{ReasonCode, Subject},
+        receipt::{Answer, Receipt},
+    },
+    name::{NodeId, RotationId},
+    outcome::CommandEffect,
+    process::attempt::{AtPlace, Job, PlaceStatus, Sight, Step, StepOutcome},
+    resource::consumer::{Channel, Subscription},
+    time::Span,
+};
+use node::{auth::bearer_token::BearerToken, testing, testing::Node};
+use secrecy::ExposeSecret as _;
+
+use crate::{
+    routes,
+    tests::{get, text, token},
+};
+
+const PAGE: &str = "/ui/revocations/rev-1";
+const TEXT: &str = "/ui/revocations/rev-1?as=text";
+
+#[tokio::test]
+async fn the_title_says_dead_only_when_every_place_refuses() {
+    for (second, title) in [
+        (PlaceStatus::Refused, "app: dead after 10s"),
+        (PlaceStatus::NotReached, "app: not proven dead (db-2 not reached)"),
+        (PlaceStatus::CannotBeAsked, "app: not proven dead (db-2 cannot be asked)"),
+    ] {
+        let site = Site::revoked(0, ReasonCode::KeyCompromise, "leaked");
+        assert!(site.read(TEXT).await.starts_with("app: not proven dead (no refusal seen at db)\n"));
+        site.node.cluster.advance(Span(9_500));
+        site.prove(&[("db-1", PlaceStatus::Refused), ("db-2", second)]);
+        let copied = site.read(TEXT).await;
+        assert_eq!(copied.lines().next(), Some(title));
+        assert!(copied.contains("- db-1: login refused within 10s\n"), "{copied}");
+        let page = site.read(PAGE).await;
+        assert!(page.contains(&format!("{title}</h1>")), "{page}");
+        assert_eq!(
+            page.matches("<line class=\"good\"").count(),
+            if second == PlaceStatus::Refused { 2 } else { 1 }
+        );
+        assert!(site.read("/ui/revocations").await.contains(title.trim_start_matches("app: ")));
+    }
+}
+
+#[tokio::test]
+async fn a_hold_is_not_called_dead_and_can_be_lifted() {
+    let page = Site::revoked(0, ReasonCode::Hold, "in doubt").read(PAGE).await;
+    assert!(page.contains("app: on hold, not proven dead</h1>") && page.contains("/ui/do/lift"), "{page}");
+}
+
+#[tokio::test]
+async fn the_worst_consumers_are_listed_and_the_rest_are_counted() {
+    let site = Site::revoked(1_000, ReasonCode::KeyCompromise, "leaked");
+    site.answer("reader-999", Receipt::Failed { detail: "no space left".into() });
+    site.answer("reader-000", Receipt::Enforced);
+    let copied = site.read(TEXT).await;
+    assert!(
+        copied.contains("Consumers:\n- reader-999: failed: no space left\n- reader-001: not delivered\n"),
+        "{copied}"
+    );
+    assert!(copied.contains("- and 980 more: 979 not delivered, 1 enforced\n"), "{copied}");
+    let page = site.read(PAGE).await;
+    assert!(page.contains("and 900 more") && page.len() < 100_000, "{}", page.len());
+    let list = site.read("/ui/revocations").await;
+    assert!(list.contains("1 failed, 998 not delivered, 1 enforced") && !list.contains("reader-"), "{list}");
+    site.node.cluster.advance(Span::minutes(15));
+    assert!(site.read(TEXT).await.contains("- reader-001: overdue\n"));
+}
+
+#[tokio::test]
+async fn an_acknowledgement_after_the_deadline_is_labelled_late() {
+    let site = Site::revoked(1, ReasonCode::KeyCompromise, "leaked");
+    site.node.cluster.advance(Span::minutes(16));
+    site.answer("reader-000", Receipt::Enforced);
+    let copied = site.read(TEXT).await;
+    assert!(copied.contains("- reader-000: enforced late, after 16m"), "{copied}");
+}
+
+#[tokio::test]
+async fn a_bar_ends_when_its_consumer_first_enforced_the_revocation() {
+    let site = Site::revoked(2, ReasonCode::KeyCompromise, "leaked");
+    // Nothing has been delivered to this consumer yet, so its acknowledgement is refused.
+    site.acknowledge("reader-001", Receipt::Enforced);
+    site.node.cluster.advance(Span(4_500));
+    site.answer("reader-000", Receipt::Enforced);
+    assert!(site.read(TEXT).await.contains("- reader-000: enforced after 5s\n"));
+    site.node.cluster.advance(Span::seconds(73));
+    site.answer("reader-000", Receipt::Enforced);
+    site.answer("reader-001", Receipt::Enforced);
+    let copied = site.read(TEXT).await;
+    assert!(
+        copied.contains("- reader-001: enforced after 1m 18s\n- reader-000: enforced after 5s\n"),
+        "{copied}"
+    );
+}
+
+#[tokio::test]
+async fn the_svg_file_is_self_contained_and_escapes_text() {
+    let site = Site::revoked(1, ReasonCode::KeyCompromise, "</text><script>alert(1)</script>");
+    site.prove(&[("db\u{7}\u{202e}<b>", PlaceStatus::NotReached)]);
+    let response = get(&site.pages, "/ui/revocations/rev-1?as=svg", &site.cookie).await;
+    assert_eq!(response.headers()["content-type"], "image/svg+xml");
+    assert_eq!(response.headers()["content-disposition"], "attachment; filename=\"rev-1.svg\"");
+    let file = text(response).await;
+    assert!(
+        file.starts_with("<svg xmlns=") && file.contains("&lt;script&gt;") && file.contains("reader-000")
+    );
+    for foreign in ["<script", "<b>", "href", "style", "var(", "\u{7}", "\u{202e}"] {
+        assert!(!file.contains(foreign), "{foreign:?} in {file}");
+    }
+}
+
+#[tokio::test]
+async fn owners_see_their_own_revocations() {
+    let site = Site::revoked(0, ReasonCode::KeyCompromise, "leaked");
+    site.node.issue("team-orders", Role::Operator, None, None);
+    let owner = format!("revolve={}", token(&site.node, "team-orders"));
+    let (inside, outside) = (site.limited_to("team-orders"), site.limited_to("team-other"));
+    for (query, cookie, is_listed) in [
+        ("?owner=team-orders", &site.cookie, true),
+        ("?owner=team-other", &site.cookie, false),
+        ("?mine=1", &site.cookie, false),
+        ("?mine=1", &owner, true),
+        ("?before=rev-1", &site.cookie, false),
+        ("", &inside, true),
+        ("", &outside, false),
+        ("?owner=team-orders", &outside, false),
+    ] {
+        let page = text(get(&site.pages, &format!("/ui/revocations{query}"), cookie).await).await;
+        assert_eq!(page.contains(PAGE), is_listed, "{query}");
+    }
+    assert_eq!(get(&site.pages, TEXT, &inside).await.status(), StatusCode::OK);
+    assert_eq!(get(&site.pages, TEXT, &outside).await.status(), StatusCode::FORBIDDEN);
+}
+
+struct Site {
+    node: Node,
+    pages: Router,
+    cookie: String,
+}
+
+impl Site {
+    /// Revokes the credential `app`, which has `consumers` required consumers.
+    fn revoked(consumers: usize, code: ReasonCode, reason: &str) -> Self {
+        let node = Node::start_upgraded();
+        testing::declare(&node.cluster, &node.context.keys, ["app".to_owned()]);
+        let (pages, cookie) = (routes(&node.context), format!("revolve={}", token(&node, "admin")));
+        let site = Self { node, pages, cookie };
+        for number in 0..consumers {
+            site.apply(PutConsumer {
+                name: format!("reader-{number:03}").parse().unwrap(),
+                owner: "team-readers".into(),
+                subscription: Subscription { all: true, ..Subscription::default() },
+                required: true,
+                labels: Default::default(),
+                silence: Default::default(),
+                environment: String::new(),
+                listen_only: false,
+                gate: false,
+                instances: 0,
+                channel: Channel::default(),
+            });
+        }
+        let subject = Subject::Credential("app".parse().unwrap());
+        site.apply(Revoke { subject, code, reason: reason.into(), ack_within: Span::minutes(15) });
+        site
+    }
+
+    fn apply(&self, command: impl Into<Command>) -> CommandEffect {
+        self.node.cluster.apply("test", command.into()).unwrap()
+    }
+
+    async fn read(&self, path: &str) -> String {
+        text(get(&self.pages, path, &self.cookie).await).await
+    }
+
+    fn prove(&self, places: &[(&str, PlaceStatus)]) {
+        let sight = |(place, found): &(&str, PlaceStatus)| Sight {
+            version: 1,
+            at: AtPlace { place: (*place).to_owned(), found: *found, note: String::new() },
+        };
+        let seen = StepOutcome::Seen { note: String::new(), places: places.iter().map(sight).collect() };
+        let done = || StepOutcome::Done { note: String::new() };
+        let job = Job::Rotation(RotationId(1));
+        for (step, outcome) in [(Step::Retire, done()), (Step::Sever, done()), (Step::ProveRefused, seen)] {
+            let CommandEffect::Begun { fence } =
+                self.apply(Begin { job, step, node: NodeId(1), measured: None })
+            else {
+                panic!("{step:?} did not begin");
+            };
+            self.apply(Finish { job, fence, outcome });
+        }
+    }
+
+    fn answer(&self, consumer: &str, receipt: Receipt) {
+        self.apply(Deliver { upto: [(consumer.parse().unwrap(), self.revision())].into() });
+        self.acknowledge(consumer, receipt);
+    }
+
+    fn acknowledge(&self, consumer: &str, receipt: Receipt) {
+        let answer =
+            Answer { consumer: consumer.parse().unwrap(), receipt, ranges: vec![(1, self.revision())] };
+        self.apply(Acknowledge { answers: vec![answer], instances: Vec::new() });
+    }
+
+    fn revision(&self) -> u64 {
+        self.node.context.consensus.local().revision()
+    }
+
+    /// The cookie of a token that is limited to one owner.
+    fn limited_to(&self, owner: &str) -> String {
+        let bearer = BearerToken::generate(format!("only-{owner}").parse().unwrap());
+        self.apply(IssueToken {
+            name: bearer.name().clone(),
+            principal: "olga".into(),
+            role: Role::Operator,
+            consumer: None,
+            hash: bearer.hash(),
+            expires: None,
+            reason: String::new(),
+            environments: Vec::new(),
+            owners: vec![owner.to_owned()],
+            identity: None,
+            terms: Default::default(),
+        });
+        format!("revolve={}", bearer.to_text().expose_secret())
+    }
+}

@@ -1,0 +1,296 @@
+//! The rotation pages: the list, and the detail page with the available actions.
+
+pub(super) mod progress;
+
+use api::{document::Tone, resource::Kind, v1};
+use axum::{extract::Path, http::StatusCode};
+use maud::{Markup, html};
+use model::{
+    State,
+    finding::Severity,
+    name::RotationId,
+    process::{
+        attempt::Job,
+        rotation::{Cause, Rotation, Stage},
+    },
+    resource::notification::Selector,
+};
+
+use crate::{
+    causes::{counted, selected},
+    changes,
+    changes::{Change, button},
+    components::{badge, link, prose, resource, table, when},
+    filter, findings, history as activity,
+    layout::{Page, PageError, live, page},
+    request::PageRequest,
+};
+
+const PATH: &str = "/ui/rotations";
+const ROWS: usize = 100;
+/// Maximum number of rotations that one request scans. One that needs an owner lookup counts as [`LOOKUP`] more.
+const SEARCHED: usize = 200_000;
+const LOOKUP: usize = 20;
+const STATES: [&str; 6] = ["open", "stopped", "failing", "drain", "settled", "aborted"];
+
+struct Wanted {
+    credential: String,
+    text: String,
+    state: String,
+    severity: String,
+    selector: Selector,
+    before: RotationId,
+}
+
+pub(super) async fn list(request: PageRequest) -> Page {
+    let state = request.state().await?;
+    let criteria = Wanted {
+        credential: request.asked("credential").to_owned(),
+        text: request.asked("q").to_lowercase(),
+        state: request.asked("state").to_owned(),
+        severity: request.asked("severity").to_owned(),
+        selector: filter::selector(&request, &state),
+        before: match request.asked("before") {
+            "" => RotationId(u64::MAX),
+            id => api::parse("before", id)?,
+        },
+    };
+    let snapshot = std::sync::Arc::clone(&state);
+    let found = tokio::task::spawn_blocking(move || criteria.find(&snapshot)).await;
+    let (found, last) =
+        found.map_err(|error| PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let rows: Vec<&Rotation> = found.iter().filter_map(|id| state.rotations().get(id)).collect();
+    let stopped = rows.iter().filter(|row| row.stage == Stage::Quarantined);
+    let stopped: Vec<String> = stopped.map(|row| row.id.to_string()).collect();
+    let rows: Vec<_> = rows.into_iter().map(summary).collect();
+    let credential = request.asked("credential");
+    let older = last.map(|id| {
+        let id = id.to_string();
+        let preserved = ["credential", "q", "state"].map(|field| (field, request.asked(field)));
+        filter::address(&request, PATH, &[&preserved[..], &[("before", id.as_str())]].concat())
+    });
+    let body = html! {
+        @if !credential.is_empty() { p { "Credential: " (resource(Kind::Credential, credential)) } }
+        @if stopped.len() > 1 { (changes::many(&request, Change::Retry, &stopped, &format!("Retry the {} stopped ones", stopped.len()))) }
+        @if state.rotations().is_empty() { p { "Nothing has rotated yet. " a href="/ui" { "Now" } " shows the first steps." } }
+        @else if !rows.is_empty() { (history(&rows, &request)) }
+        @else if older.is_some() { p { "None of the newest rotations matches." } }
+        @else { p { "No rotations match." } }
+        @if let Some(older) = older { p { a href=(older) { "Older rotations" } } }
+    };
+    let fields = html! {
+        label { "Credential " input #search name="q" type="search" value=(request.asked("q")); }
+        label {
+            "State "
+            select name="state" {
+                option value="" { "any" }
+                @for it in STATES { option selected[request.asked("state") == it] { (it) } }
+            }
+        }
+    };
+    page(&request, "Rotations", &html! { (filter::form(&request, PATH, &fields)) (live(&request, &body)) })
+}
+
+impl Wanted {
+    /// Returns the newest matching rotations, and the cursor for the next page if there may be more.
+    fn find(&self, state: &State) -> (Vec<RotationId>, Option<RotationId>) {
+        let is_open = matches!(self.state.as_str(), "open" | "stopped" | "failing" | "drain")
+            || matches!(self.severity.as_str(), "critical" | "warning");
+        if !is_open {
+            return self.first_of(state, state.rotations().range(..self.before).rev().map(|(_, row)| row));
+        }
+        let open = state.open_jobs().filter_map(|job| match job {
+            Job::Rotation(id) => Some(id).filter(|id| *id < self.before),
+            Job::Grant(_) => None,
+        });
+        let open: Vec<RotationId> = open.collect();
+        self.first_of(state, open.iter().rev().filter_map(|id| state.rotations().get(id)))
+    }
+
+    fn first_of<'a>(
+        &self,
+        state: &State,
+        rows: impl Iterator<Item = &'a Rotation>,
+    ) -> (Vec<RotationId>, Option<RotationId>) {
+        let (mut found, mut cost, mut last) = (Vec::new(), 0, None);
+        for row in rows {
+            if found.len() == ROWS || cost >= SEARCHED {
+                return (found, last);
+            }
+            (cost, last) = (cost + 1, Some(row.id));
+            if self.takes(row) {
+                cost += LOOKUP;
+                if self.selector.is_empty() || selected(state, &self.selector, &row.credential).is_some() {
+                    found.push(row.id);
+                }
+            }
+        }
+        (found, None)
+    }
+
+    fn takes(&self, row: &Rotation) -> bool {
+        let (name, severity) = (row.credential.as_str(), severity(row));
+        let matches_state = match self.state.as_str() {
+            "stopped" => severity == Severity::Critical,
+            "failing" => severity == Severity::Warning,
+            "drain" | "settled" | "aborted" => row.stage.as_str() == self.state,
+            _ => true,
+        };
+        matches_state
+            && (self.severity.is_empty() || self.severity == severity.as_str())
+            && (self.credential.is_empty() || name == self.credential)
+            && name.contains(&self.text)
+    }
+}
+
+fn severity(row: &Rotation) -> Severity {
+    if row.stage == Stage::Quarantined {
+        Severity::Critical
+    } else if !row.stage.is_terminal() && row.progress.retry.last.is_some() {
+        Severity::Warning
+    } else {
+        Severity::Notice
+    }
+}
+
+/// Converts only the fields that [`history`] shows. The full conversion would scan all consumers.
+fn summary(row: &Rotation) -> v1::Rotation {
+    let cause = match row.cause {
+        Cause::Due { .. } => "due",
+        Cause::Triggered { .. } => "triggered",
+        Cause::Revoked => "revoked",
+        Cause::Departure => "departure",
+    };
+    v1::Rotation {
+        id: row.id.to_string(),
+        credential: row.credential.to_string(),
+        cause: cause.to_owned(),
+        stage: row.stage.as_str().to_owned(),
+        failure: row.progress.retry.last.as_ref().map(|it| it.message.clone()).unwrap_or_default(),
+        started_ms: row.started.0,
+        ended_ms: row.ended.map_or(0, |at| at.0),
+        ..v1::Rotation::default()
+    }
+}
+
+pub(super) fn history(rows: &[v1::Rotation], request: &PageRequest) -> Markup {
+    let rows = html! {
+        @for rotation in rows {
+            tr id={ "row-" (rotation.id) } {
+                td { (link(&format!("{PATH}/{}", rotation.id), &rotation.id)) }
+                td { (resource(Kind::Credential, &rotation.credential)) }
+                td { (standing(rotation)) @if rotation.ended_ms == 0 && !rotation.failure.is_empty() { " " small { (prose(&rotation.failure)) } } }
+                td { (rotation.cause) }
+                td { (when(rotation.started_ms, request.now)) }
+                td { (when(rotation.ended_ms, request.now)) }
+            }
+        }
+    };
+    table(
+        "The newest rotations first",
+        &["Rotation", "Credential", "Stage", "Cause", "Started", "Ended"],
+        &rows,
+    )
+}
+
+fn standing(rotation: &v1::Rotation) -> Markup {
+    let tone = match rotation.stage.as_str() {
+        "settled" => Tone::Good,
+        "quarantined" => Tone::Bad,
+        "aborted" | "rollback" => Tone::Warn,
+        _ if !rotation.failure.is_empty() || !rotation.by_hand.is_empty() => Tone::Warn,
+        _ => Tone::Plain,
+    };
+    badge(tone, word(&rotation.stage))
+}
+
+/// Returns the label of a stage. Findings call a quarantined rotation "stopped", so all pages use that word.
+fn word(stage: &str) -> &str {
+    if stage == Stage::Quarantined.as_str() { "stopped" } else { stage }
+}
+
+pub(super) async fn show(request: PageRequest, Path(id): Path<String>) -> Page {
+    let state = request.state().await?;
+    let unknown = || PageError::unknown("rotation", &id);
+    let row = id.parse().ok().and_then(|id| state.rotations().get(&id)).ok_or_else(unknown)?;
+    let step_rows = html! {
+        @for it in &row.history {
+            tr { td { (when(it.at.0, request.now)) } td { (word(it.stage.as_str())) } td { (prose(&it.note)) } }
+        }
+    };
+    let object = format!("rotation/{}", row.id);
+    let body = html! {
+        (progress::steps(row))
+        (progress::waits(&request, &state, row))
+        (facts(&request, &state, row))
+        (actions(&request, row))
+        (findings::about(&request, &object).await)
+        @if !row.history.is_empty() {
+            h2 #steps { "Steps" }
+            (table("The oldest step first", &["When", "Stage", "What was seen"], &step_rows))
+        }
+        (activity::of(&request, &object).await)
+    };
+    page(&request, &format!("Rotation {id}"), &live(&request, &body))
+}
+
+fn facts(request: &PageRequest, state: &State, row: &Rotation) -> Markup {
+    let credential = state.credentials().get(&row.credential);
+    let retry = &row.progress.retry;
+    html! {
+        dl {
+            dt { "Stage" } dd { (standing(&summary(row))) }
+            @if let Some(failure) = retry.last.as_ref().filter(|_| !row.stage.is_terminal()) {
+                dt { "Error" }
+                dd { (prose(&failure.message)) @if retry.count > 1 { " (" (counted(retry.count as usize, "attempt")) ")" } }
+                @if row.stage != Stage::Quarantined && retry.not_before > request.now {
+                    dt { "Next attempt" } dd { (when(retry.not_before.0, request.now)) }
+                }
+            }
+            dt { "Credential" }
+            dd {
+                (resource(Kind::Credential, row.credential.as_str()))
+                @if let Some(it) = credential { " at " (resource(Kind::Target, it.target.as_str())) }
+                @if !row.stage.is_terminal() && credential.is_some_and(|it| it.current.is_none()) { " " (badge(Tone::Warn, "has no login")) }
+            }
+            @if let Some(it) = credential.and_then(|it| state.identities().get(&it.identity)) { dt { "Owner" } dd { (it.owner) } }
+            @if let Some(from) = row.from { dt { "Old version" } dd { (from) } }
+            @if let Some(to) = row.to { dt { "New version" } dd { (to) } }
+            dt { "Started" }
+            dd {
+                (when(row.started.0, request.now)) ", "
+                @match &row.cause {
+                    Cause::Due { schedule, .. } => { "due by schedule " (resource(Kind::Schedule, schedule.as_str())) },
+                    Cause::Triggered { schedule } => { "on request, ahead of schedule " (resource(Kind::Schedule, schedule.as_str())) },
+                    Cause::Revoked => { "by a " a href="/ui/revocations" { "revocation" } },
+                    Cause::Departure => "because somebody who knows the value has left",
+                }
+            }
+            @if let Some(ended) = row.ended { dt { "Ended" } dd { (when(ended.0, request.now)) } }
+        }
+    }
+}
+
+/// Renders only the actions that the model would accept from this user.
+fn actions(request: &PageRequest, row: &Rotation) -> Markup {
+    let id = row.id.to_string();
+    let continue_forms =
+        html! { (button(request, Change::Confirm, &id)) (button(request, Change::Retry, &id)) };
+    let rollback_form = if row.passed.contains(Stage::Rollback) {
+        html! {}
+    } else {
+        button(request, Change::Abort, &id)
+    };
+    html! {
+        @if !continue_forms.0.is_empty() || !rollback_form.0.is_empty() { h2 #actions { "What you can do" } div { (continue_forms) } }
+        @if !rollback_form.0.is_empty() {
+            p {
+                @match row.from {
+                    Some(from) => { "Rolling back ends the rotation, and version " (from) " stays in use." },
+                    None => "Rolling back ends the rotation. There is no earlier version, so the credential stays without a login.",
+                }
+            }
+            (rollback_form)
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The query parameters of the calendar page.
+
+use std::collections::BTreeSet;
+
+use axum::http::StatusCode;
+use model::{
+    State,
+    time::{Span, Time},
+};
+
+use crate::{layout::PageError, owners, request::PageRequest};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Period {
+    Day,
+    Week,
+    Month,
+}
+
+impl Period {
+    pub(super) const ALL: [Self; 3] = [Self::Day, Self::Week, Self::Month];
+
+    /// Returns the period's query value and its label.
+    pub(super) const fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Day => ("day", "Day"),
+            Self::Week => ("week", "Week"),
+            Self::Month => ("month", "Month"),
+        }
+    }
+
+    fn columns(self, now: Time) -> Columns {
+        let (width, count) = match self {
+            Self::Day => (Span::hours(1), 24),
+            Self::Week => (Span::days(1), 7),
+            Self::Month => (Span::days(1), 30),
+        };
+        Columns { from: Time(now.0 - now.0 % width.0), width, count }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Query {
+    pub(super) period: Period,
+    pub(super) by_owner: bool,
+    /// `None` for all owners.
+    pub(super) owners: Option<BTreeSet<String>>,
+    /// The start of the selected column, if the page shows a single cell.
+    pub(super) opened: Option<Time>,
+    /// The selected target or owner. Empty for all lanes.
+    pub(super) lane: String,
+}
+
+impl Query {
+    pub(super) fn of(request: &PageRequest, state: &State) -> Result<Self, PageError> {
+        let period =
+            Period::ALL.into_iter().find(|it| it.names().0 == request.asked("span")).unwrap_or(Period::Day);
+        let columns = period.columns(request.now);
+        let opened = match request.asked("at") {
+            "" => None,
+            text => {
+                let at = text.parse().map(Time).ok().filter(|at| *at < columns.end()).ok_or_else(|| {
+                    let message =
+                        "`at` is not a time within this calendar: select a cell in the calendar".to_owned();
+                    PageError::new(StatusCode::BAD_REQUEST, message)
+                })?;
+                Some(Time(at.0 - at.0 % columns.width.0))
+            }
+        };
+        let (by_owner, lane) = (request.asked("by") == "owner", request.asked("lane").to_owned());
+        Ok(Self { period, by_owner, owners: owners::wanted(request, state), opened, lane })
+    }
+
+    pub(super) fn columns(&self, now: Time) -> Columns {
+        let all = self.period.columns(now);
+        self.opened.map_or(all, |from| Columns { from, count: 1, ..all })
+    }
+
+    pub(super) fn takes(&self, owner: &str, lane: &str) -> bool {
+        self.owners.as_ref().is_none_or(|all| all.contains(owner))
+            && (self.lane.is_empty() || self.lane == lane)
+    }
+}
+
+/// The columns of the calendar: hours or days, in UTC.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Columns {
+    pub(super) from: Time,
+    pub(super) width: Span,
+    pub(super) count: usize,
+}
+
+impl Columns {
+    pub(super) const fn start(self, column: usize) -> Time {
+        self.from.plus(Span(self.width.0 * column as u64))
+    }
+
+    pub(super) const fn end(self) -> Time {
+        self.start(self.count)
+    }
+
+    pub(super) fn of(self, at: Time) -> Option<usize> {
+        let column = usize::try_from(at.0.checked_sub(self.from.0)? / self.width.0).ok()?;
+        (column < self.count).then_some(column)
+    }
+}

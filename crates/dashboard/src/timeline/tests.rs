@@ -1,0 +1,215 @@
+use std::{
+    ops::Deref,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use axum::http::StatusCode;
+use model::{
+    command::{PutFreeze, PutSchedule},
+    resource::schedule::{Horizon, Misfire, RotationPolicy, Stagger},
+    time::{Span, Time},
+    timing::{Clock, Dates, Timing},
+};
+use node::{testing, testing::Node};
+
+use super::{
+    forecast::Calendar,
+    query::{Period, Query},
+};
+use crate::{
+    DashboardContext, router,
+    tests::{get, text, token},
+};
+
+const WORKING: &str = "is being worked out";
+const ENOUGH: usize = usize::MAX;
+
+#[tokio::test]
+async fn a_credential_that_rotates_each_minute_is_counted_for_the_whole_month() {
+    let node = fleet(2_001);
+    put(&node, schedule(0, every(Span::minutes(1))));
+    (1..2_001).for_each(|number| put(&node, schedule(number, every(Span::days(10)))));
+    let month = calendar(&node, ENOUGH, &query(Period::Month));
+    assert!(month.total[1..].iter().all(|day| day.starts % 2_000 == 1_440), "{:?}", month.total);
+    assert_eq!((month.incomplete, month.starting.all, month.starting.rows.len()), (0, 2_001, 100));
+    assert_eq!(
+        calendar(&node, 1_000, &query(Period::Month)).incomplete,
+        1,
+        "a truncated schedule is reported"
+    );
+}
+
+#[tokio::test]
+async fn the_counts_match_the_full_forecast() {
+    let node = fleet(7);
+    let stagger = Some(Stagger { at_once: 1, gap: Span::minutes(7) });
+    put(&node, PutSchedule { jitter: Span::hours(5), ..schedule(0, every(Span::minutes(50))) });
+    put(&node, PutSchedule { jitter: Span::hours(1), ..schedule(1, cron("*/20 * * * *")) });
+    put(&node, PutSchedule { window: Some(cron("* 2-4 * * *")), ..schedule(2, every(Span::minutes(10))) });
+    put(&node, PutSchedule { stagger, ..schedule(3, every(Span::hours(1))) });
+    put(&node, PutSchedule { stagger, ..schedule(4, every(Span::days(1))) });
+    put(&node, schedule(5, cron("0 9 * * *")));
+    put(&node, schedule(6, every(Span::hours(3))));
+    // The first rotations are overdue.
+    node.cluster.advance(Span::hours(7));
+    let (state, now) = (node.context.consensus.local(), node.context.consensus.now());
+    for period in [Period::Day, Period::Week] {
+        let found = calendar(&node, ENOUGH, &query(period));
+        let horizon = Horizon { from: now, until: found.columns.end(), each: usize::MAX };
+        let mut expected = vec![0; found.columns.count];
+        let planned = state.forecast(Clock::default(), now, horizon, state.schedules().values());
+        planned.iter().filter_map(|it| found.columns.of(it.at)).for_each(|column| expected[column] += 1);
+        assert_eq!(found.total.iter().map(|cell| cell.starts).collect::<Vec<u64>>(), expected);
+        let opened = Query { opened: Some(found.columns.start(3)), ..query(period) };
+        assert_eq!(calendar(&node, ENOUGH, &opened).total, [found.total[3]]);
+    }
+}
+
+#[tokio::test]
+async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
+    let node = fleet(3);
+    let columns = query(Period::Week).columns(node.context.consensus.now());
+    let day = |column: usize| columns.start(column).to_string()[..10].to_owned();
+    put(&node, schedule(0, cron("0 9 * * *")));
+    put(&node, schedule(1, cron("0 9 * * *")));
+    put(&node, PutSchedule { window: Some(cron("* 22 * * *")), ..schedule(2, cron("0 12 * * *")) });
+    let freeze = PutFreeze {
+        name: "sale".parse().unwrap(),
+        owner: "team-shop".into(),
+        reason: "busy day".into(),
+        dates: vec![Dates { from: day(4), to: String::new() }],
+        zone: "UTC".into(),
+        selector: Default::default(),
+        labels: Default::default(),
+    };
+    node.cluster.apply("test", freeze.into()).unwrap();
+    let cell = |column: usize| format!("/ui/timeline?span=week&lane=db&at={}", columns.start(column).0);
+
+    let week = ready(&node, "/ui/timeline?span=week").await;
+    for shown in [cell(2).replace('&', "&amp;").as_str(), ">3!</a>", ">→❄</a>", "* 22 * * *", "busy day"]
+    {
+        assert!(week.contains(shown), "{shown} in {week}");
+    }
+    let (busy, frozen) = (ready(&node, &cell(2)).await, ready(&node, &cell(4)).await);
+    for shown in
+        [format!("{}T09:00:00", day(2)).as_str(), "app-1", "another in the same minute", "its window"]
+    {
+        assert!(busy.contains(shown), "{shown} in {busy}");
+    }
+    assert!(frozen.contains("Moved rotations") && !frozen.contains("Credentials that rotate"), "{frozen}");
+    assert!(ready(&node, "/ui/timeline?span=week&owner=team-orders&by=owner").await.contains("app-0"));
+    assert!(ready(&node, "/ui/timeline?span=week&owner=others").await.contains("No rotations"));
+    for at in ["soon", "18446744073709551615"] {
+        let response = get(&router(&node.dashboard), &format!("/ui/timeline?at={at}"), &cookie(&node)).await;
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+    }
+}
+
+#[tokio::test]
+async fn the_page_responds_while_the_calendar_is_queued_and_caches_it_for_a_minute() {
+    let node = fleet(2);
+    put(&node, schedule(0, every(Span::hours(1))));
+    let turn = node.dashboard.calendars.turn.acquire().await.unwrap();
+    assert!(read(&node, "/ui/timeline").await.contains(WORKING));
+    drop(turn);
+    assert!(ready(&node, "/ui/timeline").await.contains("app-0"));
+    put(&node, schedule(1, every(Span::hours(1))));
+    assert!(!read(&node, "/ui/timeline").await.contains("/ui/credentials/app-1"));
+    node.cluster.advance(Span::minutes(1));
+    read_until(&node, "/ui/timeline", |page| page.contains("/ui/credentials/app-1")).await;
+}
+
+#[tokio::test]
+async fn the_month_page_counts_every_one_of_many_schedules() {
+    let node = fleet(500);
+    (0..500).for_each(|number| put(&node, schedule(number, every(Span::days(1)))));
+    let month = ready(&node, "/ui/timeline?span=month").await;
+    assert!(month.contains("500 to start"), "{month}");
+}
+
+/// A node with one dashboard, whose cached calendars outlive a request.
+struct Fleet {
+    node: Node,
+    dashboard: Arc<DashboardContext>,
+}
+
+impl Deref for Fleet {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+fn fleet(credentials: usize) -> Fleet {
+    let node = Node::start_upgraded();
+    testing::declare(
+        &node.cluster,
+        &node.context.keys,
+        (0..credentials).map(|number| format!("app-{number}")),
+    );
+    Fleet { dashboard: DashboardContext::new(&node.context), node }
+}
+
+fn schedule(number: usize, timing: Timing) -> PutSchedule {
+    PutSchedule {
+        name: format!("app-{number}").parse().unwrap(),
+        credential: format!("app-{number}").parse().unwrap(),
+        timing,
+        jitter: Span(0),
+        misfire: Misfire::RunOnce,
+        policy: RotationPolicy::default(),
+        overlap_min: Span(0),
+        window: None,
+        stagger: None,
+        max_delay: Span(0),
+        job_wait: Span(0),
+        overlap_quiet: Span(0),
+    }
+}
+
+fn put(node: &Node, schedule: PutSchedule) {
+    node.cluster.apply("test", schedule.into()).unwrap();
+}
+
+const fn every(period: Span) -> Timing {
+    Timing::Every { period, phase: Span(0) }
+}
+
+fn cron(expression: &str) -> Timing {
+    Timing::cron(expression, "UTC", Time(0)).unwrap()
+}
+
+const fn query(period: Period) -> Query {
+    Query { period, by_owner: false, owners: None, opened: None, lane: String::new() }
+}
+
+fn calendar(node: &Node, budget: usize, query: &Query) -> Calendar {
+    let consensus = &node.context.consensus;
+    Calendar::within(budget, &consensus.local(), query, consensus.now(), &node.shutdown)
+}
+
+fn cookie(node: &Node) -> String {
+    format!("revolve={}", token(node, "admin"))
+}
+
+async fn read(node: &Fleet, path: &str) -> String {
+    text(get(&router(&node.dashboard), path, &cookie(node)).await).await
+}
+
+async fn ready(node: &Fleet, path: &str) -> String {
+    read_until(node, path, |page| !page.contains(WORKING)).await
+}
+
+/// Polls the page until it matches. No sleep is needed, because each request waits briefly for the calendar.
+async fn read_until(node: &Fleet, path: &str, is_expected: impl Fn(&str) -> bool) -> String {
+    let began = Instant::now();
+    loop {
+        let page = read(node, path).await;
+        if is_expected(&page) {
+            return page;
+        }
+        assert!(began.elapsed() < Duration::from_secs(120), "{path} stayed {page}");
+    }
+}

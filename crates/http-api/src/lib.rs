@@ -1,0 +1,107 @@
+//! HTTP on the client port: health probes, and a JSON API for everything that the CLI can do.
+
+mod cors;
+mod feed;
+mod files;
+mod monitoring;
+mod oauth;
+mod openapi;
+pub mod operation;
+mod operations;
+pub mod problem;
+pub mod scim;
+mod sign_in;
+pub mod signals;
+mod status_list;
+#[cfg(test)]
+mod tests;
+mod webhook_keys;
+
+use std::sync::{Arc, LazyLock};
+
+use axum::{
+    Router,
+    extract::{RawPathParams, Request, rejection::RawPathParamsRejection},
+    http::{Method, StatusCode},
+    middleware::{Next, from_fn},
+    response::{IntoResponse as _, Response},
+    routing::{MethodFilter, any, get},
+};
+use cluster::Cluster;
+use futures::future::BoxFuture;
+use node::{service::context::ServiceContext, transport::API};
+use operation::{Operation, RawRequest, json};
+use problem::Problem;
+#[cfg(test)]
+use providers as _;
+const KEYS: &str = "/.well-known/jwks.json";
+const WEBHOOK_KEYS: &str = "/.well-known/webhook-keys";
+const DESCRIPTION: &str = "/openapi.json";
+
+/// The OpenAPI document. It is built on first use, so that a node starts faster.
+static OPENAPI: LazyLock<serde_json::Value> = LazyLock::new(|| openapi::describe(&operations::all()));
+
+pub fn routes(cluster: Cluster, context: &Arc<ServiceContext>) -> Router {
+    monitoring::routes(cluster, Arc::clone(context)).merge(api(context))
+}
+
+/// Builds the router for the operations, the OpenAPI document and the public signing keys.
+fn api(context: &Arc<ServiceContext>) -> Router {
+    let operations = operations::all();
+    let keys = Arc::clone(context);
+    let get_key_set = move || {
+        let keys = Arc::clone(&keys);
+        async move { json(StatusCode::OK, &keys.keys.verification_keys(&keys.consensus.local())) }
+    };
+    let mut router = Router::new()
+        .route(DESCRIPTION, get(async || json(StatusCode::OK, &*OPENAPI)))
+        .route(KEYS, get(get_key_set))
+        .route(&format!("{API}{{*rest}}"), any(async || Problem::unknown_path().into_response()))
+        .merge(signals::routes(context))
+        .merge(webhook_keys::routes(context))
+        .merge(status_list::routes(context))
+        .merge(scim::routes(context))
+        .merge(sign_in::routes(context))
+        .merge(oauth::routes(context));
+    let mut paths: Vec<&str> = operations.iter().map(|operation| operation.path.as_str()).collect();
+    paths.sort_unstable();
+    paths.dedup();
+    for path in paths {
+        let at_path = || operations.iter().filter(|operation| operation.path == path);
+        let allowed = at_path().map(|operation| operation.method.as_str()).collect::<Vec<_>>().join(", ");
+        let method_not_allowed = move || {
+            let allowed = allowed.clone();
+            async move { Problem::method(&allowed).into_response() }
+        };
+        let methods = at_path().fold(any(method_not_allowed), |methods, operation| {
+            methods.on(filter(&operation.method), answer(operation, context))
+        });
+        router = router.route(path, methods);
+    }
+    router.route_layer(from_fn(refuse_undecodable_path)).route_layer(from_fn(cors::allow_other_origins))
+}
+
+/// Rejects a path that is not UTF-8 with a problem document. The handlers' extractors would respond in plain text.
+async fn refuse_undecodable_path(
+    params: Result<RawPathParams, RawPathParamsRejection>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if params.is_ok() { next.run(request).await } else { Problem::unknown_path().into_response() }
+}
+
+fn answer(
+    operation: &Operation,
+    context: &Arc<ServiceContext>,
+) -> impl Fn(RawPathParams, Request) -> BoxFuture<'static, Response> + Clone + Send + Sync + use<> {
+    let (run, context) = (Arc::clone(&operation.run), Arc::clone(context));
+    move |path, request| run(Arc::clone(&context), RawRequest::new(&path, request))
+}
+
+fn filter(method: &Method) -> MethodFilter {
+    match *method {
+        Method::GET => MethodFilter::GET,
+        Method::DELETE => MethodFilter::DELETE,
+        _ => MethodFilter::POST,
+    }
+}

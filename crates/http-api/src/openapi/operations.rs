@@ -1,0 +1,106 @@
+//! Builds the OpenAPI routes for the table of operations, from their request and response types.
+
+use api::document::FeedMessage;
+use axum::http::{Method, StatusCode};
+use node::transport::API;
+use serde_json::{Map, Value, json};
+
+use super::{
+    refusals::{self, Refusals},
+    route::{JSON, Route, text},
+    schemas::Schemas,
+};
+use crate::{
+    feed, files,
+    operation::{Answers, Operation},
+};
+
+const OK: StatusCode = StatusCode::OK;
+
+pub(super) fn route(operation: &Operation, schemas: &mut Schemas) -> Route {
+    let Operation { name, method, path, about, .. } = operation;
+    let route = Route::new(method.as_str(), path, name, about);
+    let route =
+        with_request(route, operation, schemas).with("x-former-operationId", path_id(operation).into());
+    let generator = &mut schemas.responses;
+    let route = match operation.answers {
+        Answers::Nothing => route.answers_empty(StatusCode::NO_CONTENT),
+        Answers::Document(describe) => route.answers(OK, JSON, describe(generator).into()),
+        Answers::Resource(kind) => route.answers(OK, JSON, kind.resource_schema(generator).into()),
+        Answers::Page(kind) => route.answers(OK, JSON, kind.page_schema(generator).into()),
+        Answers::File => route.answers(OK, files::BYTES, json!({ "type": "string", "format": "binary" })),
+    };
+    let refusals = refusals::of_operation(name).unwrap_or_else(Refusals::shared);
+    with_headers(route, name, schemas).refuses(refusals)
+}
+
+/// Adds the request's fields to the route. Fields named in the path become path parameters. The others become the body
+/// for POST, and query parameters otherwise.
+fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) -> Route {
+    let has_body = operation.method == Method::POST;
+    let mut schema = if has_body { schemas.body(operation.asks) } else { schemas.parameters(operation.asks) };
+    let required = schema["required"].as_array().cloned().unwrap_or_default();
+    let (mut fields, mut required_fields) = (Map::new(), Vec::new());
+    for (name, mut field) in schema["properties"].as_object().cloned().unwrap_or_default() {
+        let is_required = required.contains(&name.as_str().into());
+        // Required strings must not be empty.
+        if is_required && field["type"] == "string" && field.get("pattern").is_none() {
+            field["minLength"] = 1.into();
+        }
+        if operation.path.contains(&format!("{{{name}}}")) {
+            route = route.parameter("path", &name, true, field);
+        } else if has_body {
+            required_fields.extend(is_required.then(|| name.clone()));
+            fields.insert(name, field);
+        } else {
+            route = route.parameter("query", &name, is_required, never_null(field));
+        }
+    }
+    if fields.is_empty() {
+        return route;
+    }
+    let needs_body = !required_fields.is_empty();
+    schema["properties"] = fields.into();
+    schema["required"] = required_fields.into();
+    route.body(JSON, needs_body, schema)
+}
+
+/// Removes `null` from a parameter's type, because an optional parameter is omitted instead of being null.
+fn never_null(mut parameter: Value) -> Value {
+    let types = parameter["type"].as_array();
+    if let Some(name) = types.and_then(|types| types.iter().find(|name| *name != "null")).cloned() {
+        parameter["type"] = name;
+    }
+    parameter
+}
+
+/// Adds the request headers that an operation reads, and the alternative responses that they select.
+fn with_headers(route: Route, name: &str, schemas: &mut Schemas) -> Route {
+    match name {
+        "read_feed" => {
+            let mut stream = text(
+                "Server-Sent Events with the revision as `id`: `event`, `snapshot` and `heartbeat` hold a \
+                 `FeedMessage`, and a last `problem` says why the stream ends",
+            );
+            stream["x-event-data"] = schemas.responses.subschema_for::<FeedMessage>().into();
+            route.parameter("header", "Last-Event-ID", false, text("For a stream; replaces `after`")).answers(
+                OK,
+                feed::EVENT_STREAM,
+                stream,
+            )
+        }
+        "get_feed_snapshot" => route.answers(OK, feed::JWT, text("The snapshot as a signed JWT")).with_etag(),
+        "trigger_schedule" | "create_revocation" | "revoke_credentials" | "lock_identity"
+        | "request_grant" | "issue_lease" => {
+            let key = text("Repeating a request with the same key within a day has no further effect");
+            route.parameter("header", "Idempotency-Key", false, key)
+        }
+        _ => route,
+    }
+}
+
+/// Returns an id derived from the method and the path, such as `post-credentials-name-release`.
+fn path_id(operation: &Operation) -> String {
+    let path = operation.path.trim_start_matches(API).replace(['{', '}'], "").replace(['/', '.'], "-");
+    format!("{}-{path}", operation.method.as_str().to_lowercase())
+}

@@ -1,0 +1,108 @@
+//! The named schemas of the OpenAPI document. A type may be read and written differently, so the names of request
+//! schemas end in `Input`.
+
+use api::document::{Problem, resource::drop_empty_default};
+use schemars::{
+    Schema, SchemaGenerator,
+    generate::SchemaSettings,
+    transform::{RecursiveTransform, Transform as _},
+};
+use serde_json::{Map, Value, json};
+
+use crate::operation::Describe;
+
+const COMPONENTS: &str = "/components/schemas";
+const INPUT: &str = "Input";
+/// The schemas of the routes that other standards define.
+const STANDARDS: &str = include_str!("standards.json");
+
+pub(super) struct Schemas {
+    pub(super) responses: SchemaGenerator,
+    bodies: SchemaGenerator,
+    parameters: SchemaGenerator,
+}
+
+impl Schemas {
+    pub(super) fn new() -> Self {
+        let settings = || SchemaSettings::draft2020_12().with(|it| it.definitions_path = COMPONENTS.into());
+        let mut responses = settings().for_serialize().into_generator();
+        responses.subschema_for::<Problem>();
+        Self {
+            responses,
+            bodies: settings().into_generator(),
+            parameters: settings().with(|it| it.inline_subschemas = true).into_generator(),
+        }
+    }
+
+    pub(super) fn body(&mut self, describe: Describe) -> Value {
+        for_request(describe(&mut self.bodies))
+    }
+
+    /// Returns an object schema whose properties are the parameters.
+    pub(super) fn parameters(&mut self, describe: Describe) -> Value {
+        for_request(describe(&mut self.parameters))
+    }
+
+    pub(super) fn into_components(mut self) -> Map<String, Value> {
+        let mut all: Map<String, Value> = serde_json::from_str(STANDARDS).expect("the file is a JSON object");
+        for (name, schema) in named(&mut self.responses) {
+            all.insert(name, for_response(schema));
+        }
+        for (name, schema) in named(&mut self.bodies) {
+            all.insert(format!("{name}{INPUT}"), for_request(schema));
+        }
+        // A node cannot read the caller's files, so `{file: …}` is refused here.
+        all["SecretRefInput"] = json!({
+            "type": "object",
+            "properties": { "env": { "type": "string", "description": "A name in `secrets` of the request" } },
+            "required": ["env"],
+            "additionalProperties": false,
+        });
+        all
+    }
+}
+
+pub(super) fn reference(name: &str) -> Value {
+    json!({ "$ref": format!("#{COMPONENTS}/{name}") })
+}
+
+fn named(generator: &mut SchemaGenerator) -> impl Iterator<Item = (String, Schema)> + use<> {
+    let definitions = generator.take_definitions(false).into_iter();
+    definitions.map(|(name, schema)| (name, schema.try_into().expect("a definition is a schema")))
+}
+
+fn for_request(mut schema: Schema) -> Value {
+    for step in [drop_empty_default, allow_null_in_enum, refer_to_input] {
+        RecursiveTransform(step).transform(&mut schema);
+    }
+    schema.into()
+}
+
+/// Removes defaults, which mean nothing in a response, and allows additional fields, which a later version may add.
+fn for_response(mut schema: Schema) -> Value {
+    let mut steps = RecursiveTransform(|schema: &mut Schema| {
+        schema.remove("default");
+        if schema.get("additionalProperties").is_some_and(|allowed| *allowed == false) {
+            schema.remove("additionalProperties");
+        }
+    });
+    steps.transform(&mut schema);
+    schema.into()
+}
+
+/// Adds `null` to the `enum` of a nullable field.
+fn allow_null_in_enum(schema: &mut Schema) {
+    let types = schema.get("type").and_then(Value::as_array);
+    if types.is_some_and(|types| types.contains(&"null".into()))
+        && let Some(Value::Array(values)) = schema.get_mut("enum")
+        && !values.contains(&Value::Null)
+    {
+        values.push(Value::Null);
+    }
+}
+
+fn refer_to_input(schema: &mut Schema) {
+    if let Some(Value::String(target)) = schema.get_mut("$ref") {
+        target.push_str(INPUT);
+    }
+}

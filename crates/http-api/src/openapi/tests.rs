@@ -1,0 +1,210 @@
+//! Checks the OpenAPI document for consistency, against the router, and against a node's responses.
+
+mod validate;
+
+use std::collections::BTreeSet;
+
+use axum::{body::to_bytes, http::StatusCode, response::Response};
+use model::refusal::Code;
+use validate::{resolve, validate};
+
+use super::*;
+use crate::{self, monitoring as node, tests::Api};
+
+const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+
+#[test]
+fn every_default_is_allowed_by_its_own_schema() {
+    for root in [description(), api::document::schema().to_value()] {
+        let schemas: Vec<_> = parts(&root).into_iter().filter(|part| part.get("default").is_some()).collect();
+        assert!(!schemas.is_empty());
+        for schema in schemas {
+            assert_eq!(validate(&root, schema, &schema["default"]), Ok(()), "{schema}");
+        }
+    }
+    let wrong = [json!({ "minimum": 1, "default": 0 }), json!({ "enum": ["a"], "default": "" })];
+    assert!(wrong.iter().all(|schema| validate(schema, schema, &schema["default"]).is_err()));
+}
+
+#[test]
+fn every_schema_is_used_under_a_name_that_does_not_depend_on_others() {
+    let description = description();
+    let references = parts(&description).into_iter().filter_map(|part| part["$ref"].as_str());
+    let used: BTreeSet<_> = references.filter_map(|it| it.strip_prefix("#/components/schemas/")).collect();
+    let schemas = description["components"]["schemas"].as_object().unwrap();
+    assert_eq!(used, schemas.keys().map(String::as_str).collect());
+    // schemars appends a number to the second type with the same name.
+    let numbered: Vec<_> = used.iter().filter(|name| name.contains(|it: char| it.is_ascii_digit())).collect();
+    assert!(numbered.is_empty(), "{numbered:?}: use `#[schemars(rename = \"…\")]`");
+}
+
+#[tokio::test]
+async fn the_description_has_the_routes_of_the_router_and_no_others() {
+    let api = Api::new();
+    let mut served: BTreeSet<_> = paths(&node::handlers()).into_iter().map(|path| ("GET", path)).collect();
+    for path in paths(&http::api(&api.node.context)) {
+        for method in METHODS {
+            let response = api.respond("admin", method, &filled(&path, "nothing"), None, &[]).await;
+            if response.status() != StatusCode::METHOD_NOT_ALLOWED {
+                served.insert((method, path.clone()));
+            }
+        }
+    }
+    let described: BTreeSet<_> = routes(&description()).into_iter().collect();
+    let different: Vec<_> = served.symmetric_difference(&described).collect();
+    assert!(different.is_empty(), "see `standards.rs` for {different:?}");
+}
+
+#[test]
+fn every_operation_has_its_refusals_and_every_code_a_route() {
+    for operation in http::operations::all() {
+        assert!(
+            refusals::of_operation(&operation.name).is_some(),
+            "add `{}` to `refusals.rs`",
+            operation.name
+        );
+    }
+    // Only workers, gates, joining nodes and the token endpoint get these codes.
+    let elsewhere = [
+        Code::StaleAttempt,
+        Code::AttemptInFlight,
+        Code::NotYet,
+        Code::DataKeyExists,
+        Code::RootKeyDiffers,
+        Code::NodeRemoved,
+        Code::InvalidProof,
+        Code::TooManyApprovals,
+    ];
+    let text = description()["paths"].to_string() + &Value::from(route::shared_responses()).to_string();
+    for code in Code::ALL.iter().filter(|code| !elsewhere.contains(code)) {
+        assert!(text.contains(&format!("\"{}\"", code.as_str())), "add `{code:?}` to `refusals.rs`");
+    }
+}
+
+/// Calls every route without a token, with the wrong role and with the right one, for existing and missing resources.
+#[tokio::test]
+async fn every_response_is_described() {
+    let (api, description) = (Api::new(), description());
+    api.hold();
+    let mut codes = BTreeSet::new();
+    let of_node = paths(&node::handlers());
+    for (method, path) in routes(&description).into_iter().filter(|(_, path)| !of_node.contains(path)) {
+        let described = &description["paths"][&path][method.to_lowercase()];
+        let names = ["nothing", "No%20Name", "orders-db", "gate", "rev-1", "rot-9", "grant-9"];
+        let targets: BTreeSet<_> = names.iter().map(|name| filled(&path, name)).collect();
+        // The check of a credential would connect to its database, which this test does not run.
+        for target in targets.iter().filter(|target| !target.ends_with("orders-db/check")) {
+            // With a reason, the call would succeed and revoke or remove the fixtures.
+            let reason = if target.contains("gate") || target.contains("orders-db") { "" } else { "drill" };
+            for (token, reason) in [("", ""), ("gate", ""), ("admin", ""), ("admin", reason)] {
+                let body = (method == "POST").then(|| json!({ "reason": reason }));
+                let body = body.filter(|_| described["requestBody"].to_string().contains("\"reason\""));
+                let response = api.respond(token, method, target, body, &[]).await;
+                let checked = check(&description, described, response).await;
+                let checked =
+                    checked.unwrap_or_else(|error| panic!("{method} {target} by `{token}`: {error}"));
+                codes.extend(checked["code"].as_str().map(str::to_owned));
+            }
+        }
+    }
+    for code in ["unauthenticated", "permission_denied", "text_required", "unknown_rotation", "in_use"] {
+        assert!(codes.contains(code), "{code} is not among {codes:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_documents_of_other_standards_are_described() {
+    let (api, description) = (Api::new(), description());
+    let call = async |token, method: &str, path: &str, name: &str, body: Value| {
+        let described = &description["paths"][path][method.to_lowercase()];
+        for form in described["requestBody"]["content"].as_object().unwrap().values() {
+            assert_eq!(validate(&description, &form["schema"], &body), Ok(()), "{method} {path}");
+        }
+        let response = api.respond(token, method, &filled(path, name), Some(body), &[]).await;
+        assert!(response.status().is_success(), "{method} {path}: {}", response.status());
+        check(&description, described, response)
+            .await
+            .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+    };
+    let stream = call("gate", "POST", "/v1/signals/streams", "", json!({ "description": "gate" })).await;
+    let id = stream["stream_id"].as_str().unwrap();
+    call("gate", "PUT", "/v1/signals/streams", "", stream.clone()).await;
+    call("gate", "POST", "/v1/signals/verifications", "", json!({ "stream_id": id, "state": "1" })).await;
+    let poll = json!({ "returnImmediately": true, "maxEvents": 1 });
+    let polled = call("gate", "POST", "/v1/signals/streams/{id}/events", id, poll).await;
+    assert_eq!(polled["sets"].as_object().unwrap().len(), 1);
+    let paused = json!({ "stream_id": id, "status": "paused", "reason": "deploying" });
+    call("gate", "POST", "/v1/signals/status", "", paused).await;
+
+    let user = call("operator", "POST", "/v1/scim/Users", "", json!({ "userName": "ada@corp" })).await;
+    let left = json!({ "Operations": [{ "op": "replace", "path": "active", "value": false }] });
+    call("operator", "PATCH", "/v1/scim/Users/{id}", user["id"].as_str().unwrap(), left).await;
+}
+
+#[tokio::test]
+async fn the_fields_of_a_declaration_may_come_in_any_order() {
+    let consumer = json!({
+        "spec": { "owner": "team-edge", "subscription": { "all": true } },
+        "metadata": { "name": "edge" }, "kind": "Consumer", "apiVersion": "revolve/v1",
+    });
+    let (status, body) =
+        Api::new().ask("operator", "POST", "/v1/apply", Some(json!({ "resources": [consumer] }))).await;
+    assert_eq!(status, StatusCode::OK, "{body}");
+}
+
+#[tokio::test]
+async fn a_path_that_is_not_utf_8_is_refused_as_a_problem() {
+    let api = Api::new();
+    for path in ["/v1/credentials/%FF", "/v1/status-lists/%FF"] {
+        assert_eq!(api.ask("admin", "GET", path, None).await.1["code"], "unknown_path");
+    }
+}
+
+/// Checks that a response's status, media type and body match the description, and returns its JSON.
+async fn check(description: &Value, described: &Value, response: Response) -> Result<Value, String> {
+    let status = response.status();
+    let media_type = response.headers().get("content-type").map(|it| it.to_str().unwrap().to_owned());
+    let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+    let undescribed = |what: &str| format!("{what} is not described: {}", String::from_utf8_lossy(&body));
+    let expected = described["responses"].get(status.as_str()).ok_or_else(|| undescribed(status.as_str()))?;
+    let Some(content) = resolve(description, expected).get("content") else {
+        return if body.is_empty() { Ok(Value::Null) } else { Err(undescribed("a body")) };
+    };
+    let media_type = media_type.unwrap_or_default();
+    let form = content.get(&media_type).ok_or_else(|| undescribed(&media_type))?;
+    if !media_type.ends_with("json") {
+        return Ok(Value::Null);
+    }
+    let document = serde_json::from_slice(&body).unwrap();
+    validate(description, &form["schema"], &document).map(|()| document)
+}
+
+fn description() -> Value {
+    describe(&http::operations::all())
+}
+
+/// Returns all routes, with reads first and deletions last.
+fn routes(description: &Value) -> Vec<(&'static str, String)> {
+    let paths = description["paths"].as_object().unwrap();
+    let all = METHODS.into_iter().flat_map(|method| paths.keys().map(move |path| (method, path.clone())));
+    all.filter(|(method, path)| paths[path].get(method.to_lowercase()).is_some()).collect()
+}
+
+/// A router exposes its paths only through `Debug`. Wildcard paths are skipped, because they handle unknown paths.
+fn paths<State>(router: &axum::Router<State>) -> BTreeSet<String> {
+    let printed = format!("{router:?}");
+    let (routes, _) = printed.split_once("fallback_router").unwrap();
+    let quoted = routes.split('"').filter(|text| text.starts_with('/') && !text.contains('*'));
+    quoted.map(str::to_owned).collect()
+}
+
+fn filled(path: &str, name: &str) -> String {
+    path.split('/').map(|part| if part.starts_with('{') { name } else { part }).collect::<Vec<_>>().join("/")
+}
+
+/// Returns a value and all values nested in it.
+fn parts(value: &Value) -> Vec<&Value> {
+    let fields = value.as_object().into_iter().flat_map(Map::values);
+    let inner = fields.chain(value.as_array().into_iter().flatten());
+    inner.flat_map(parts).chain([value]).collect()
+}

@@ -1,0 +1,129 @@
+//! Problem documents (RFC 9457), with the same codes as gRPC errors.
+
+use api::document::Problem as Document;
+use axum::{
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use model::refusal::Code as Refusal;
+use node::auth::authenticator::{NO_TOKEN, NOT_BEARER};
+use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
+
+use crate::operation::json;
+
+const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
+/// The `Retry-After` value for retryable errors, in seconds.
+const SOON: HeaderValue = HeaderValue::from_static("1");
+
+#[derive(Clone, Debug)]
+pub struct Problem {
+    status: StatusCode,
+    document: Box<Document>,
+    allowed: Option<HeaderValue>,
+}
+
+impl Problem {
+    pub fn new(status: StatusCode, code: &str, detail: impl Into<String>, remedy: &str) -> Self {
+        let document = Box::new(Document {
+            about: "about:blank",
+            title: status.canonical_reason().unwrap_or("Error").to_owned(),
+            status: status.as_u16(),
+            detail: detail.into(),
+            code: code.to_owned(),
+            remedy: remedy.to_owned(),
+            request_id: None,
+            retryable: matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE),
+            snapshot: None,
+        });
+        Self { status, document, allowed: None }
+    }
+
+    pub(crate) fn malformed(detail: impl Into<String>) -> Self {
+        let code = Refusal::InvalidRequest;
+        Self::new(StatusCode::BAD_REQUEST, code.as_str(), detail, code.remedy())
+    }
+
+    pub(crate) fn unknown_path() -> Self {
+        let remedy = "see `/openapi.json` for all paths";
+        Self::new(StatusCode::NOT_FOUND, "unknown_path", "there is nothing at this path", remedy)
+    }
+
+    pub fn method(allowed: &str) -> Self {
+        let detail = format!("this path allows only {allowed}");
+        let remedy = "see `/openapi.json` for the methods of each path";
+        Self {
+            allowed: HeaderValue::from_str(allowed).ok(),
+            ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail, remedy)
+        }
+    }
+
+    pub const fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    pub fn document(self) -> Document {
+        *self.document
+    }
+}
+
+impl From<Status> for Problem {
+    fn from(status: Status) -> Self {
+        Self::from(&status)
+    }
+}
+
+impl From<&Status> for Problem {
+    fn from(status: &Status) -> Self {
+        let info = status.get_details_error_info();
+        let (code, mut metadata) = info.map(|info| (info.reason, info.metadata)).unwrap_or_default();
+        let http = match (status.code(), code.as_str()) {
+            (_, "history_gone") => StatusCode::GONE,
+            (_, "disk_full") => StatusCode::SERVICE_UNAVAILABLE,
+            (Code::Ok, _) => StatusCode::OK,
+            (Code::InvalidArgument | Code::OutOfRange, _) => StatusCode::BAD_REQUEST,
+            (Code::Unauthenticated, _) => StatusCode::UNAUTHORIZED,
+            (Code::PermissionDenied, _) => StatusCode::FORBIDDEN,
+            (Code::NotFound, _) => StatusCode::NOT_FOUND,
+            (Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted, _) => StatusCode::CONFLICT,
+            (Code::ResourceExhausted, _) => StatusCode::TOO_MANY_REQUESTS,
+            (Code::Unavailable | Code::Cancelled, _) => StatusCode::SERVICE_UNAVAILABLE,
+            (Code::Unimplemented, _) => StatusCode::NOT_IMPLEMENTED,
+            // The call may have taken effect.
+            (Code::Unknown | Code::DeadlineExceeded, _) => StatusCode::GATEWAY_TIMEOUT,
+            (Code::Internal | Code::DataLoss, _) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let mut problem =
+            Self::new(http, &code, status.message(), &metadata.remove("remedy").unwrap_or_default());
+        problem.document.request_id = metadata.remove("request_id");
+        if http == StatusCode::GONE {
+            problem.document.snapshot = Some(crate::feed::SNAPSHOT);
+        }
+        problem
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let mut response = json(self.status, &self.document);
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, MEDIA_TYPE);
+        if self.document.retryable {
+            headers.insert(header::RETRY_AFTER, SOON);
+        }
+        // RFC 6750 section 3.1.
+        let challenge = match self.status {
+            StatusCode::UNAUTHORIZED if [NO_TOKEN, NOT_BEARER].contains(&self.document.detail.as_str()) => {
+                Some(r#"Bearer realm="revolve""#)
+            }
+            StatusCode::UNAUTHORIZED => Some(r#"Bearer realm="revolve", error="invalid_token""#),
+            StatusCode::FORBIDDEN => Some(r#"Bearer realm="revolve", error="insufficient_scope""#),
+            _ => None,
+        };
+        headers.extend(challenge.map(|it| (header::WWW_AUTHENTICATE, HeaderValue::from_static(it))));
+        if let Some(allowed) = self.allowed {
+            headers.insert(header::ALLOW, allowed);
+        }
+        response
+    }
+}

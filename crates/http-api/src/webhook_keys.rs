@@ -1,0 +1,28 @@
+//! The public keys of webhooks that are signed with Ed25519.
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    extract::{Path, State},
+    http::StatusCode,
+    response::Response,
+    routing::get,
+};
+use node::{error::CallError, service::context::ServiceContext};
+
+use crate::{WEBHOOK_KEYS, operation::json, problem::Problem};
+
+pub(super) fn routes(context: &Arc<ServiceContext>) -> Router {
+    Router::new().route(&format!("{WEBHOOK_KEYS}/{{consumer}}"), get(read)).with_state(Arc::clone(context))
+}
+
+/// Needs no token, so it returns keys for any name. Otherwise it would reveal which consumers exist.
+async fn read(
+    State(context): State<Arc<ServiceContext>>,
+    Path(consumer): Path<String>,
+) -> Result<Response, Problem> {
+    let consumer = consumer.parse().map_err(|_| Problem::unknown_path())?;
+    let keys = context.keys.webhook_verification_keys(&context.consensus.local(), &consumer);
+    Ok(json(StatusCode::OK, &keys.map_err(|error| CallError::from(error).to_status(""))?))
+}

@@ -1,0 +1,272 @@
+//! Authenticates the caller by the request's bearer token.
+
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    net::IpAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use model::{
+    State,
+    access::token::{Role, Token},
+    command::RenewToken,
+    name::{ConsumerName, IdentityName, TokenName},
+    refusal::Code,
+    time::{Span, Time},
+};
+use tls::Chain;
+use tokio::sync::Semaphore;
+use tonic::metadata::MetadataMap;
+
+use super::{
+    bearer_token::BearerToken,
+    scope::{Scope, ScopedToken},
+};
+use crate::{
+    consensus::{Consensus, shared_read::SharedRead},
+    error::CallError,
+    keys::{KeyError, Keyring},
+};
+
+/// The actor in the audit log for an unauthenticated caller.
+pub const ANONYMOUS: &str = "anonymous";
+pub const NO_TOKEN: &str = "the call carries no token";
+pub const NOT_BEARER: &str = "`authorization` must read `Bearer <token>`";
+
+/// Maximum number of concurrent cluster lookups for tokens that this node does not know. The limit is separate, so that
+/// a flood of unknown tokens cannot lock out known callers.
+const UNKNOWN_TOKEN_LOOKUPS: usize = 64;
+/// How soon after its use a token is renewed.
+const RENEWED_WITHIN: Duration = Duration::from_secs(1);
+/// How long a call to a new cluster waits for the first token.
+const FIRST_TOKEN_WITHIN: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Debug)]
+pub struct Caller {
+    pub token: TokenName,
+    pub principal: String,
+    pub role: Role,
+    /// The consumer that the token acts for.
+    pub consumer: Option<ConsumerName>,
+    /// The identity for which the caller may hold leases.
+    pub identity: Option<IdentityName>,
+    pub expires: Option<Time>,
+    /// Further restricts what the role allows.
+    pub scope: Option<Scope>,
+    hash: [u8; 32],
+}
+
+impl Caller {
+    fn new(token: &Token) -> Self {
+        Self {
+            token: token.name.clone(),
+            principal: token.principal.clone(),
+            role: token.role,
+            consumer: token.consumer.clone(),
+            identity: token.identity.clone(),
+            expires: token.expires,
+            scope: None,
+            hash: token.hash,
+        }
+    }
+
+    /// Fails if the token has expired, was revoked, or was replaced by another token with the same name.
+    pub fn check_alive(&self, state: &State, now: Time) -> Result<(), CallError> {
+        match state.tokens().get(&self.token) {
+            Some(token) if token.hash == self.hash && token.is_live(now) => Ok(()),
+            Some(_) | None => Err(dead_token(&self.token)),
+        }
+    }
+}
+
+/// Request extension: the client certificate of the connection.
+#[derive(Clone, Debug)]
+pub struct ClientCertificate(pub Chain);
+
+/// Request extension: the client's IP address.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientAddress(pub(crate) IpAddr);
+
+/// A failed authentication, with the caller's name if it is known.
+#[derive(Clone, Debug)]
+pub struct AuthenticationError {
+    pub actor: String,
+    pub error: CallError,
+}
+
+tokio::task_local! {
+    /// Set if the caller was authenticated before the request body was read.
+    pub static AUTHENTICATED: Result<Caller, AuthenticationError>;
+}
+
+pub struct Authenticator {
+    consensus: Arc<dyn Consensus>,
+    shared_read: Arc<SharedRead>,
+    keys: Arc<Keyring>,
+    unknown_lookups: Semaphore,
+    /// Tokens that were used and whose renewal is not committed yet.
+    used: Mutex<BTreeSet<TokenName>>,
+}
+
+impl Authenticator {
+    pub fn new(consensus: Arc<dyn Consensus>, shared_read: Arc<SharedRead>, keys: Arc<Keyring>) -> Self {
+        Self {
+            consensus,
+            shared_read,
+            keys,
+            unknown_lookups: Semaphore::new(UNKNOWN_TOKEN_LOOKUPS),
+            used: Mutex::default(),
+        }
+    }
+
+    /// Creates a short-lived token that carries only `scope` of the caller's permissions.
+    pub fn scoped_token(
+        &self,
+        caller: &Caller,
+        scope: Scope,
+        ttl: Duration,
+    ) -> Result<BearerToken, CallError> {
+        let roots = self.keys.root_keys(&self.consensus.local());
+        let expires = self.consensus.now().plus(Span(ttl.as_secs().saturating_mul(1_000)));
+        let root = roots.first().ok_or(KeyError::NotYet)?;
+        Ok(ScopedToken { scope, expires }.sign(caller.token.clone(), &caller.hash, root))
+    }
+
+    /// Records the use of a token with a sliding expiry.
+    pub(crate) fn note_use(&self, token: &Token) {
+        if token.terms.slides() && token.renewal(self.consensus.now()).is_some() {
+            self.used.lock().unwrap_or_else(PoisonError::into_inner).insert(token.name.clone());
+        }
+    }
+
+    /// Commits the renewals of used tokens in the background, so that no call waits for one. A failed renewal is
+    /// retried on the token's next use.
+    pub(crate) async fn renew_used(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(RENEWED_WITHIN).await;
+            let used = std::mem::take(&mut *self.used.lock().unwrap_or_else(PoisonError::into_inner));
+            for name in used {
+                if let Err(error) =
+                    self.consensus.propose("system".to_owned(), RenewToken { name }.into()).await
+                {
+                    tracing::debug!(%error, "failed to renew a token in use");
+                }
+            }
+        }
+    }
+
+    /// Authenticates the caller by `authorization: Bearer …`.
+    pub async fn authenticate(&self, metadata: &MetadataMap) -> Result<Caller, AuthenticationError> {
+        if let Ok(result) = AUTHENTICATED.try_with(Clone::clone) {
+            return result;
+        }
+        let anonymous = |error| AuthenticationError { actor: ANONYMOUS.to_owned(), error };
+        let bearer = bearer_token(metadata).map_err(anonymous)?;
+        match self.find(&bearer).await.map_err(anonymous)? {
+            Some((caller, true)) => Ok(caller),
+            Some((caller, false)) => {
+                Err(AuthenticationError { error: dead_token(&caller.token), actor: caller.principal })
+            }
+            // The token name is unverified, so the audit log must not attribute the call to the token's holder.
+            None => Err(AuthenticationError {
+                actor: format!("{ANONYMOUS} as token/{}", bearer.name()),
+                error: CallError::refused(Code::Unauthenticated, self.unknown_token()),
+            }),
+        }
+    }
+
+    /// Returns the message for an unknown token. A new cluster gets its first token shortly after its first leader.
+    fn unknown_token(&self) -> &'static str {
+        if self.consensus.local().tokens().is_empty() {
+            "the cluster is being formed and has no tokens yet: try again in a moment"
+        } else {
+            "the token is not valid"
+        }
+    }
+
+    /// Returns the token's caller and whether the token is still valid. A token that this node does not know may have
+    /// just been issued on another node, so it is looked up once more with a linearizable read.
+    async fn find(&self, bearer: &BearerToken) -> Result<Option<(Caller, bool)>, CallError> {
+        let find_in = |state: &State| self.find_in(state, bearer);
+        if let Some(caller) = find_in(&self.consensus.local()) {
+            return Ok(Some(caller));
+        }
+        let _permit =
+            self.unknown_lookups.try_acquire().map_err(|_| CallError::Overloaded("unknown tokens"))?;
+        let state = self.shared_read.read().await?.state;
+        if !state.tokens().is_empty() {
+            return Ok(find_in(&state));
+        }
+        let mut progress = self.consensus.watch();
+        let first_token =
+            async { while self.consensus.local().tokens().is_empty() && progress.changed().await.is_ok() {} };
+        Ok(tokio::time::timeout(FIRST_TOKEN_WITHIN, first_token)
+            .await
+            .ok()
+            .and_then(|()| find_in(&self.consensus.local())))
+    }
+
+    pub(super) fn find_in(&self, state: &State, bearer: &BearerToken) -> Option<(Caller, bool)> {
+        let (token, now) = (state.tokens().get(bearer.name()), self.consensus.now());
+        let is_stored_token = bearer.matches(token.map(|token| &token.hash));
+        let token = token?;
+        let mut caller = Caller::new(token);
+        if !is_stored_token {
+            let roots = self.keys.root_keys(state);
+            let scoped = roots.iter().find_map(|root| ScopedToken::verify(bearer, &token.hash, root))?;
+            caller.scope = Some(scoped.scope);
+            if scoped.expires <= now {
+                return Some((caller, false));
+            }
+        }
+        self.note_use(token);
+        Some((caller, token.is_live(now)))
+    }
+}
+
+fn bearer_token(metadata: &MetadataMap) -> Result<BearerToken, CallError> {
+    let refused = |message: &str| CallError::refused(Code::Unauthenticated, message);
+    let mut values = metadata.get_all("authorization").iter();
+    let value = values.next().ok_or_else(|| refused(NO_TOKEN))?;
+    if values.next().is_some() {
+        return Err(refused("the call carries more than one token"));
+    }
+    let text = value.to_str().map_err(|_| refused("the token is not valid"))?;
+    match text.split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
+            BearerToken::parse(token.trim()).map_err(|_| refused("the token is not valid"))
+        }
+        Some(_) | None => Err(refused(NOT_BEARER)),
+    }
+}
+
+fn dead_token(name: &TokenName) -> CallError {
+    CallError::refused(Code::TokenDead, format!("token `{name}` has expired or was revoked"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_one_bearer_token_is_accepted() {
+        let good = BearerToken::generate("ci".parse().unwrap()).to_text();
+        let good = secrecy::ExposeSecret::expose_secret(&good);
+        let with = |values: &[String]| {
+            let mut metadata = MetadataMap::new();
+            for value in values {
+                metadata.append("authorization", value.parse().unwrap());
+            }
+            bearer_token(&metadata).is_ok()
+        };
+        assert!(with(&[format!("Bearer {good}")]));
+        assert!(with(&[format!("bearer {good}")]));
+        assert!(!with(&[]));
+        assert!(!with(&[good.to_owned()]));
+        assert!(!with(&[format!("Basic {good}")]));
+        assert!(!with(&[format!("Bearer {good} {good}")]));
+        assert!(!with(&[format!("Bearer {good}"), format!("Bearer {good}")]));
+    }
+}

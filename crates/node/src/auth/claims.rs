@@ -1,0 +1,265 @@
+//! Compares the claims of a JWT with an identity's declaration. Nodes use it to authenticate workloads, and
+//! `revolve identity explain` shows the comparison.
+
+use std::collections::BTreeMap;
+
+use jsonwebtoken::{dangerous::insecure_decode_claims, decode_header};
+use model::{
+    access::origin::RUN_CLAIMS,
+    caps,
+    resource::identity::Authentication,
+    time::{Span, Time},
+};
+use serde::Serialize;
+use serde_json::Value;
+
+/// How far the clocks of an issuer and a node may differ.
+pub(super) const LEEWAY_SECONDS: u64 = 60;
+const SPIFFE: &str = "spiffe://";
+
+/// The claims of a JWT. The signature is not verified here.
+pub struct Claims(Value);
+
+/// A declared value and the corresponding value in the token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Comparison {
+    pub claim: String,
+    pub declared: String,
+    /// Null when the token lacks the claim.
+    pub found: Value,
+    pub fits: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Validity {
+    Current,
+    Expired(Time),
+    NotBefore(Time),
+    NoExpiry,
+}
+
+impl Claims {
+    /// Returns `None` if `token` is not a JWT.
+    #[must_use]
+    pub fn read(token: &str) -> Option<Self> {
+        decode_header(token).ok()?;
+        insecure_decode_claims(token).ok().filter(Value::is_object).map(Self)
+    }
+
+    /// Compares the issuer, the audience, and then each declared claim.
+    #[must_use]
+    pub fn compare(&self, auth: &Authentication) -> Vec<Comparison> {
+        let comparison = |name: &str, declared: &str, found: &Value, fits| Comparison {
+            claim: name.to_owned(),
+            declared: declared.to_owned(),
+            found: found.clone(),
+            fits,
+        };
+        let issuer = match trust_domain(self.text("sub")).filter(|_| is_trust_domain(&auth.issuer)) {
+            Some(domain) => comparison("trust domain", &auth.issuer, &domain.into(), self.is_of_issuer(auth)),
+            None => comparison("iss", &auth.issuer, &self.0["iss"], self.is_of_issuer(auth)),
+        };
+        let audience = comparison("aud", &auth.audience, &self.0["aud"], self.is_for(auth));
+        let declared = auth.claims.iter().map(|(name, expected)| {
+            let found = claim(&self.0, name);
+            comparison(name, expected, found, is_equal(found, expected))
+        });
+        [issuer, audience].into_iter().chain(declared).collect()
+    }
+
+    /// A JWT-SVID needs no `iss`: it belongs to the trust domain of its `sub`.
+    #[must_use]
+    pub fn is_of_issuer(&self, auth: &Authentication) -> bool {
+        let issuer = auth.issuer.as_str();
+        !issuer.is_empty() && (self.text("iss") == issuer || trust_domain(self.text("sub")) == Some(issuer))
+    }
+
+    pub fn is_for(&self, auth: &Authentication) -> bool {
+        let audience = &self.0["aud"];
+        *audience == auth.audience
+            || audience.as_array().is_some_and(|all| all.iter().any(|it| *it == auth.audience))
+    }
+
+    /// Whether every declared claim has exactly the declared value.
+    #[must_use]
+    pub fn has_claims(&self, auth: &Authentication) -> bool {
+        auth.claims.iter().all(|(name, expected)| is_equal(claim(&self.0, name), expected))
+    }
+
+    #[must_use]
+    pub fn validity(&self, now: Time) -> Validity {
+        let time = |name: &str| {
+            let seconds = std::time::Duration::try_from_secs_f64(self.0[name].as_f64()?).ok()?;
+            u64::try_from(seconds.as_millis()).ok().map(Time)
+        };
+        let leeway = Span::seconds(LEEWAY_SECONDS);
+        match (time("nbf"), time("exp")) {
+            (_, None) => Validity::NoExpiry,
+            (_, Some(end)) if now.since(end) > leeway => Validity::Expired(end),
+            (Some(start), _) if start.since(now) > leeway => Validity::NotBefore(start),
+            (_, Some(_)) => Validity::Current,
+        }
+    }
+
+    /// Returns an empty string if the claim is missing or not a string.
+    #[must_use]
+    pub fn text(&self, name: &str) -> &str {
+        self.0[name].as_str().unwrap_or_default()
+    }
+
+    /// Flattens the claims, keyed by the name or JSON pointer that a declaration would use.
+    #[must_use]
+    pub fn by_name(&self) -> BTreeMap<String, Value> {
+        let mut found = BTreeMap::new();
+        let mut objects = vec![(String::new(), &self.0)];
+        while let Some((path, object)) = objects.pop() {
+            for (name, value) in object.as_object().into_iter().flatten() {
+                let pointer = format!("{path}/{}", name.replace('~', "~0").replace('/', "~1"));
+                if value.is_object() {
+                    objects.push((pointer, value));
+                } else {
+                    let is_plain = path.is_empty() && !name.starts_with('/');
+                    found.insert(if is_plain { name.clone() } else { pointer }, value.clone());
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the claims that a task can be bound to: scalar values within the size limits. Claims that identify a run
+    /// take priority.
+    pub fn kept(&self) -> BTreeMap<String, String> {
+        let is_plain = |text: &str| text.len() <= caps::CLAIM_BYTES && !text.contains(char::is_control);
+        let as_text = |(name, value): (String, Value)| match value {
+            Value::String(text) => Some((name, text)),
+            Value::Bool(_) | Value::Number(_) => Some((name, value.to_string())),
+            Value::Null | Value::Array(_) | Value::Object(_) => None,
+        };
+        let mut claims: Vec<_> = self.by_name().into_iter().filter_map(as_text).collect();
+        claims.retain(|(name, value)| is_plain(name) && is_plain(value));
+        claims.sort_by_key(|(name, value)| (!RUN_CLAIMS.contains(&name.as_str()), name.len() + value.len()));
+        let mut bytes = 0;
+        let fits = |(name, value): &(String, String)| {
+            bytes += name.len() + value.len();
+            bytes <= caps::KEPT_CLAIMS_BYTES
+        };
+        claims.into_iter().take_while(fits).collect()
+    }
+}
+
+/// Looks up a claim by name or JSON pointer. Returns null if it is missing.
+fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
+    if name.starts_with('/') { claims.pointer(name).unwrap_or(&Value::Null) } else { &claims[name] }
+}
+
+/// Returns the trust domain of a SPIFFE ID: `spiffe://corp` for `spiffe://corp/reports`.
+pub(super) fn trust_domain(id: &str) -> Option<&str> {
+    let name = id.strip_prefix(SPIFFE)?.split('/').next().filter(|name| !name.is_empty())?;
+    Some(&id[..SPIFFE.len() + name.len()])
+}
+
+pub(super) fn is_trust_domain(issuer: &str) -> bool {
+    trust_domain(issuer) == Some(issuer)
+}
+
+fn is_equal(found: &Value, expected: &str) -> bool {
+    match found {
+        Value::String(text) => text == expected,
+        Value::Bool(_) | Value::Number(_) => {
+            expected.parse::<Value>().is_ok_and(|expected| expected == *found)
+        }
+        Value::Null | Value::Array(_) | Value::Object(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn by(issuer: &str, claims: &[(&str, &str)]) -> Authentication {
+        Authentication {
+            issuer: issuer.into(),
+            audience: "revolve".into(),
+            claims: claims.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+            keys: String::new(),
+            certificate: String::new(),
+            authorities: String::new(),
+        }
+    }
+
+    #[test]
+    fn each_claim_must_have_exactly_the_declared_value() {
+        let claims = Claims(json!({
+            "iss": "https://issuer.example",
+            "aud": ["other", "revolve"],
+            "sub": "repo:shop/orders:ref:refs/heads/main",
+            "run": 7,
+            "groups": ["a"],
+            "kubernetes.io": { "namespace": "shop" },
+        }));
+        for (wanted, expected) in [
+            (vec![("sub", "repo:shop/orders:ref:refs/heads/main"), ("run", "7")], true),
+            (vec![("/kubernetes.io/namespace", "shop")], true),
+            (vec![("sub", "repo:shop/orders")], false),
+            (vec![("run", "7"), ("missing", "")], false),
+            (vec![("groups", "a")], false),
+        ] {
+            let by = by("https://issuer.example", &wanted);
+            assert_eq!(claims.has_claims(&by), expected, "{wanted:?}");
+            assert_eq!(claims.compare(&by).iter().all(|it| it.fits), expected, "{wanted:?}");
+        }
+    }
+
+    #[test]
+    fn a_jwt_svid_belongs_to_the_trust_domain_of_its_subject() {
+        for (subject, expected) in [
+            ("spiffe://corp/reports", true),
+            ("spiffe://corp.evil/reports", false),
+            ("spiffe://evil/spiffe://corp", false),
+            ("corp", false),
+        ] {
+            let claims = Claims(json!({ "sub": subject }));
+            assert_eq!(claims.is_of_issuer(&by("spiffe://corp", &[])), expected, "{subject}");
+            assert!(!claims.is_of_issuer(&by("", &[])), "an identity with a certificate accepts no JWT");
+        }
+    }
+
+    #[test]
+    fn every_name_that_is_shown_can_be_declared() {
+        let claims = Claims(json!({ "a/b": "1", "/c": "2", "k.io": { "x/y~": { "uid": "3" } } }));
+        let shown = claims.by_name();
+        assert_eq!(shown.keys().collect::<Vec<_>>(), ["/k.io/x~1y~0/uid", "/~1c", "a/b"]);
+        assert!(shown.iter().all(|(name, value)| claim(&claims.0, name) == value));
+    }
+
+    #[test]
+    fn the_claims_of_a_run_are_kept_however_many_others_there_are() {
+        let mut all = json!({
+            "job_id": 7, "groups": ["a"], "long": "x".repeat(300), "line": "a\nb",
+            "kubernetes.io": { "pod": { "uid": "5f0c" } },
+        });
+        let wanted = [("/kubernetes.io/pod/uid", "5f0c"), ("job_id", "7")];
+        let wanted = wanted.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(Claims(all.clone()).kept(), BTreeMap::from(wanted.clone()));
+        for number in 0..1_000 {
+            all[format!("a{number}")] = "b".into();
+        }
+        let kept = Claims(all).kept();
+        assert!(wanted.iter().all(|(name, value)| kept.get(name) == Some(value)));
+        assert!(
+            kept.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+                <= caps::KEPT_CLAIMS_BYTES
+        );
+    }
+
+    #[test]
+    fn validity_is_checked_with_a_minute_of_leeway() {
+        let at = |claims: Value| Claims(claims).validity(Time(1_000_000));
+        assert_eq!(at(json!({ "exp": 940, "nbf": 1_060 })), Validity::Current);
+        assert_eq!(at(json!({ "exp": 939 })), Validity::Expired(Time(939_000)));
+        assert_eq!(at(json!({ "exp": 2_000, "nbf": 1_061 })), Validity::NotBefore(Time(1_061_000)));
+        assert_eq!(at(json!({ "exp": "soon" })), Validity::NoExpiry);
+    }
+}

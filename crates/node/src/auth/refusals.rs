@@ -1,0 +1,192 @@
+//! Batches refusals for the audit log. Identical refusals are counted together and committed at most a few times per
+//! second, so that a flood of refused calls does not flood the log.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use model::{
+    caps,
+    command::{EdgeRefusal, RecordRefusals, acting, who},
+};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::consensus::Consensus;
+
+/// How long refusals are gathered before they are committed.
+const LINGER: Duration = Duration::from_millis(250);
+/// Maximum number of distinct pending refusals. Further ones are counted by their code only.
+const KINDS: usize = 256;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Kind {
+    actor: String,
+    action: &'static str,
+    object: String,
+    code: &'static str,
+}
+
+/// The refusals that are not committed yet, with their counts.
+#[derive(Default)]
+pub struct Refusals {
+    pending: Mutex<BTreeMap<Kind, u32>>,
+    wake: Notify,
+}
+
+impl Refusals {
+    /// Returns whether this is the first such refusal since the last commit.
+    pub fn record(&self, actor: &str, action: &'static str, object: &str, code: &'static str) -> bool {
+        let kind = Kind { actor: printable_actor(actor), action, object: printable(object), code };
+        let is_first = self.add(kind, 1);
+        self.wake.notify_one();
+        is_first
+    }
+
+    /// Commits refusals until `shutdown`, then flushes the rest.
+    pub async fn run(&self, consensus: Arc<dyn Consensus>, shutdown: CancellationToken) {
+        loop {
+            tokio::select! {
+                () = self.wake.notified() => {}
+                () = shutdown.cancelled() => break,
+            }
+            tokio::select! {
+                () = tokio::time::sleep(LINGER) => {}
+                () = shutdown.cancelled() => break,
+            }
+            self.commit(&*consensus).await;
+        }
+        self.commit(&*consensus).await;
+    }
+
+    /// If the commit fails, the refusals stay pending.
+    async fn commit(&self, consensus: &dyn Consensus) {
+        let batch = std::mem::take(&mut *self.pending());
+        if batch.is_empty() {
+            return;
+        }
+        let refusals = batch.iter().map(|(kind, count)| EdgeRefusal {
+            actor: kind.actor.clone(),
+            action: kind.action.to_owned(),
+            object: kind.object.clone(),
+            code: kind.code.to_owned(),
+            count: *count,
+        });
+        let command = RecordRefusals { refusals: refusals.collect() }.into();
+        let actor = consensus.view().node.to_string();
+        if let Err(error) = consensus.propose(actor, command).await {
+            // If the proposal was committed after all, they are counted twice, which is better than losing them.
+            tracing::warn!(kinds = batch.len(), "failed to audit refusals, will retry: {error}");
+            for (kind, count) in batch {
+                self.add(kind, count);
+            }
+            self.wake.notify_one();
+        }
+    }
+
+    fn add(&self, kind: Kind, count: u32) -> bool {
+        let mut pending = self.pending();
+        let kind = if pending.len() < KINDS || pending.contains_key(&kind) {
+            kind
+        } else {
+            Kind { actor: "several".into(), action: "access.refused", object: String::new(), code: kind.code }
+        };
+        let total = pending.entry(kind).or_default();
+        let is_first = *total == 0;
+        *total = total.saturating_add(count);
+        is_first
+    }
+
+    fn pending(&self) -> MutexGuard<'_, BTreeMap<Kind, u32>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Sanitizes the principal in `actor` and keeps the token name.
+fn printable_actor(actor: &str) -> String {
+    let (principal, token) = who(actor);
+    let token = token.and_then(|token| token.parse().ok());
+    token.map_or_else(|| printable(principal), |token| acting(&printable(principal), &token))
+}
+
+/// Removes control characters from untrusted text and truncates it.
+fn printable(text: &str) -> String {
+    const MAX_BYTES: usize = 4 * caps::NAME_BYTES;
+    let mut text: String = text.chars().filter(|c| !c.is_control()).collect();
+    text.truncate(text.floor_char_boundary(MAX_BYTES));
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use model::command::Command;
+
+    use super::*;
+    use crate::testing::FakeCluster;
+
+    fn recorded(consensus: &FakeCluster) -> Vec<RecordRefusals> {
+        consensus
+            .proposed()
+            .into_iter()
+            .filter_map(
+                |(_, command)| if let Command::RecordRefusals(body) = command { Some(body) } else { None },
+            )
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn identical_refusals_become_one_entry() {
+        let consensus = FakeCluster::new();
+        let refusals = Refusals::default();
+        for _ in 0..1_000 {
+            refusals.record("mallory", "secret.read", "credential/orders-db", "permission_denied");
+        }
+        refusals.record("mallory", "secret.read", "credential/billing", "permission_denied");
+        refusals.commit(&*consensus).await;
+        let recorded = recorded(&consensus);
+        assert_eq!(recorded.len(), 1);
+        let counts: Vec<_> = recorded[0].refusals.iter().map(|refusal| refusal.count).collect();
+        assert_eq!(counts, [1, 1_000]);
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_different_refusals_is_counted_and_not_kept() {
+        let consensus = FakeCluster::new();
+        let refusals = Refusals::default();
+        for n in 0..100_000 {
+            refusals.record(&format!("anonymous as token/t{n}"), "state.read", "", "unauthenticated");
+        }
+        refusals.commit(&*consensus).await;
+        let all = &recorded(&consensus)[0].refusals;
+        assert_eq!(all.len(), KINDS + 1);
+        assert_eq!(all.iter().map(|refusal| refusal.count).sum::<u32>(), 100_000);
+    }
+
+    #[tokio::test]
+    async fn refusals_stay_pending_when_the_commit_fails() {
+        let consensus = FakeCluster::new();
+        let refusals = Refusals::default();
+        refusals.record("alice", "resource.apply", "", "invalid_request");
+        consensus.lose_leader(true);
+        refusals.commit(&*consensus).await;
+        assert!(recorded(&consensus).is_empty());
+        consensus.lose_leader(false);
+        refusals.commit(&*consensus).await;
+        assert_eq!(recorded(&consensus)[0].refusals[0].count, 1);
+    }
+
+    #[test]
+    fn sanitizing_an_actor_keeps_principal_and_token_separate() {
+        let acting = acting("ada", &"ada-staging".parse().unwrap());
+        assert_eq!(who(&printable_actor(&acting)), ("ada", Some("ada-staging")));
+        assert_eq!(printable_actor("a\u{1b}da"), "ada");
+    }
+
+    #[test]
+    fn untrusted_text_is_truncated_and_sanitized() {
+        assert_eq!(printable("a\u{1b}[31mb\nc"), "a[31mbc");
+        assert!(printable(&"ä".repeat(10_000)).len() <= 4 * caps::NAME_BYTES);
+    }
+}

@@ -1,0 +1,153 @@
+//! The traits through which services and reconcilers use the cluster, so that their tests need no cluster.
+
+pub mod readiness;
+pub mod shared_read;
+mod view;
+
+use std::{io, sync::Arc};
+
+use cluster::{Cluster, NodeOperationError, Progress, ProposeError, ReadError};
+use futures::future::BoxFuture;
+use model::{State, command::Command, ledger::LedgerEntry, name::NodeId, outcome::Outcome, time::Time};
+use tokio::sync::watch;
+pub use view::{ClusterView, Member};
+
+/// Reads and writes of the replicated state.
+pub trait Consensus: Send + Sync + 'static {
+    /// Commits `command` on behalf of `actor` and returns the outcome of applying it.
+    fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>>;
+
+    /// A linearizable read: the state includes everything that was committed before the call.
+    fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ConsensusError>>;
+
+    /// This node's copy of the state, which may be stale.
+    fn local(&self) -> Arc<State>;
+
+    /// Changes whenever this node has applied something.
+    fn watch(&self) -> watch::Receiver<Progress>;
+
+    fn view(&self) -> ClusterView;
+
+    /// The time against which expiries are checked: the later of the state's time and this node's clock. This way
+    /// neither a slow clock nor an idle cluster delays an expiry.
+    fn now(&self) -> Time;
+}
+
+/// Administrative operations on the cluster's nodes.
+pub trait Operations: Send + Sync + 'static {
+    /// Returns once `to` is the leader.
+    fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>>;
+
+    /// Allows `node`, which is not a voter, to rejoin as a learner.
+    fn permit_rejoin(&self, node: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>>;
+
+    /// Returns when the change is committed.
+    fn change_members(&self, change: MemberChange) -> BoxFuture<'_, Result<(), NodeOperationError>>;
+
+    /// Reads the ledger entries after sequence number `after`, up to about `bytes` in total.
+    fn ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>>;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberChange {
+    Promote(NodeId),
+    /// A dry run of [`MemberChange::Remove`].
+    CheckRemove(NodeId),
+    Remove(NodeId),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ConsensusError {
+    /// Nothing was proposed.
+    #[error("the cluster has no leader that can be reached")]
+    NoLeader,
+    /// The command may or may not have been committed.
+    #[error("it is not known whether the request was committed")]
+    OutcomeUnknown,
+    /// Nothing was proposed.
+    #[error("a request of {0} bytes is too large for the log")]
+    TooLarge(usize),
+    /// Nothing was proposed.
+    #[error(
+        "the disk of the leader is full; reads and the feed still work, and writes resume when space is freed"
+    )]
+    DiskFull,
+    /// Nothing was proposed.
+    #[error("this node is shutting down")]
+    Stopped,
+    /// Nothing was proposed: a node runs an older version that does not support the command.
+    #[error("not every node of the cluster supports this request: {0}")]
+    Unsupported(String),
+}
+
+impl Consensus for Cluster {
+    fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>> {
+        Box::pin(async move { Ok(Self::propose(self, actor, command).await?) })
+    }
+
+    fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ConsensusError>> {
+        Box::pin(async move { Ok(Self::read(self).await?) })
+    }
+
+    fn local(&self) -> Arc<State> {
+        Self::local(self)
+    }
+
+    fn watch(&self) -> watch::Receiver<Progress> {
+        Self::watch(self)
+    }
+
+    fn view(&self) -> ClusterView {
+        self.status().into()
+    }
+
+    fn now(&self) -> Time {
+        self.local().now().max(Self::now(self))
+    }
+}
+
+impl Operations for Cluster {
+    fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        Box::pin(self.transfer_leadership(to))
+    }
+
+    fn permit_rejoin(&self, node: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        Box::pin(Self::permit_rejoin(self, node))
+    }
+
+    fn change_members(&self, change: MemberChange) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        Box::pin(async move {
+            match change {
+                MemberChange::Promote(node) => self.promote(node).await,
+                MemberChange::CheckRemove(node) => self.may_remove(node).await,
+                MemberChange::Remove(node) => self.remove(node).await,
+            }
+        })
+    }
+
+    fn ledger(&self, after: u64, bytes: usize) -> BoxFuture<'_, io::Result<Vec<LedgerEntry>>> {
+        Box::pin(Self::ledger(self, after, bytes))
+    }
+}
+
+impl From<ProposeError> for ConsensusError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NoLeader => Self::NoLeader,
+            ProposeError::Unknown => Self::OutcomeUnknown,
+            ProposeError::Unsupported(reason) => Self::Unsupported(reason),
+            ProposeError::TooLarge(bytes) => Self::TooLarge(bytes),
+            ProposeError::DiskFull => Self::DiskFull,
+            ProposeError::Stopped => Self::Stopped,
+        }
+    }
+}
+
+impl From<ReadError> for ConsensusError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::NoLeader => Self::NoLeader,
+            ReadError::Stopped => Self::Stopped,
+        }
+    }
+}

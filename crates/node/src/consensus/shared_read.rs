@@ -1,0 +1,42 @@
+//! Batches linearizable reads. Only one read runs at a time, and each caller gets the result of a read that started
+//! after its own call.
+
+use std::{sync::Arc, time::Instant};
+
+use model::{State, time::Time};
+use tokio::sync::Mutex;
+
+use super::{Consensus, ConsensusError};
+
+#[derive(Clone)]
+pub struct CompleteState {
+    /// Everything committed before this instant is in the state.
+    pub at: Time,
+    pub state: Arc<State>,
+}
+
+pub struct SharedRead {
+    consensus: Arc<dyn Consensus>,
+    last: Mutex<Option<(Instant, Result<CompleteState, ConsensusError>)>>,
+}
+
+impl SharedRead {
+    pub fn new(consensus: Arc<dyn Consensus>) -> Self {
+        Self { consensus, last: Mutex::new(None) }
+    }
+
+    /// Returns a state that includes everything committed before the call.
+    pub async fn read(&self) -> Result<CompleteState, ConsensusError> {
+        let requested_at = Instant::now();
+        let mut last = self.last.lock().await;
+        if let Some((started_at, result)) = &*last
+            && *started_at > requested_at
+        {
+            return result.clone();
+        }
+        let (started_at, at) = (Instant::now(), self.consensus.now());
+        let result = self.consensus.read().await.map(|state| CompleteState { at, state });
+        *last = Some((started_at, result.clone()));
+        result
+    }
+}

@@ -1,0 +1,174 @@
+//! The evidence report: everything recorded about one identity, in one document for an auditor. Both the CLI and the
+//! dashboard build it with this module.
+
+pub mod legacy;
+pub mod task_calls;
+pub mod task_receipt;
+
+use std::collections::BTreeSet;
+
+use api::{
+    document::{AuditChain, AuditRecord, Finding, Lease, Resource, Revocation, Rotation, Timestamp},
+    v1::{self, resource::Kind as Wire},
+};
+use model::time::{Span, Time};
+use serde::Serialize;
+use task_receipt::{ReceiptError, SignedTaskReceipt, TaskReceipt};
+
+/// How far back the audit records go by default.
+pub const USUAL_PERIOD: Span = Span::days(90);
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Evidence {
+    pub made: Timestamp,
+    pub from: Timestamp,
+    pub identity: Resource,
+    pub credentials: Vec<Resource>,
+    /// A description of each credential that no schedule rotates
+    pub legacy_keys: Vec<String>,
+    pub templates: Vec<Resource>,
+    pub rotations: Vec<Rotation>,
+    pub revocations: Vec<Revocation>,
+    pub leases: Vec<Lease>,
+    /// The receipts of the identity's tasks, newest first
+    pub receipts: Vec<SignedTaskReceipt>,
+    /// Records of tasks that started up to this time may have been pruned
+    pub receipts_forgotten_until: Timestamp,
+    pub findings: Vec<Finding>,
+    /// The audit records about all of the above
+    pub records: Vec<AuditRecord>,
+    /// The result of verifying the audit log's hash chain
+    pub chain: AuditChain,
+    /// The decoded content of `receipts`
+    #[serde(skip)]
+    pub tasks: Vec<TaskReceipt>,
+    #[serde(skip)]
+    objects: Objects,
+}
+
+/// The inputs of an evidence report. `credentials` and `rotations` must belong to the identity. The other lists may
+/// contain unrelated entries, which are filtered out.
+pub struct Sources {
+    pub identity: Resource,
+    pub credentials: Vec<v1::Resource>,
+    pub rotations: Vec<v1::Rotation>,
+    pub schedules: Vec<v1::Resource>,
+    pub templates: Vec<v1::Resource>,
+    pub revocations: Vec<v1::Revocation>,
+    pub leases: Vec<v1::Lease>,
+    pub findings: Vec<v1::Finding>,
+    pub chain: v1::VerifyAuditResponse,
+}
+
+impl Evidence {
+    /// Creates a report without receipts or audit records. The caller adds the records that it [covers](Self::covers).
+    #[must_use]
+    pub fn new(mut sources: Sources, from: Time, now: Time) -> Self {
+        let name = sources.identity.metadata.name.clone();
+        sources
+            .templates
+            .retain(|it| matches!(&it.kind, Some(Wire::LeaseTemplate(it)) if it.identities.contains(&name)));
+        sources.leases.retain(|it| it.identity == name);
+        let names: BTreeSet<&str> = sources.credentials.iter().filter_map(|it| Some(it.key()?.1)).collect();
+        let schedules = sources.schedules.iter().filter_map(|it| match &it.kind {
+            Some(Wire::Schedule(it)) if names.contains(it.credential.as_str()) => Some(it),
+            _ => None,
+        });
+        let scheduled = schedules.clone().map(|it| it.credential.clone()).collect();
+
+        let mut objects = Objects(BTreeSet::from([format!("identity/{name}")]));
+        objects.add("credential", &names);
+        objects.add("version", &names);
+        objects.add("schedule", schedules.map(|it| &it.name));
+        objects.add("rotation", sources.rotations.iter().map(|it| &it.id));
+        objects.add("template", sources.templates.iter().filter_map(|it| Some(it.key()?.1)));
+        objects.add("lease", sources.leases.iter().map(|it| &it.id));
+        objects.add("grant", sources.leases.iter().map(|it| &it.id));
+        objects.add("task", sources.leases.iter().map(|it| &it.task));
+        sources.revocations.retain(|it| objects.contains(&it.subject));
+        objects.add("revocation", sources.revocations.iter().map(|it| &it.id));
+
+        let to_documents = |all: &[v1::Resource]| all.iter().filter_map(Resource::of).collect();
+        let findings = sources.findings.iter().filter(|it| objects.contains(&it.object));
+        Self {
+            made: Timestamp(now.0),
+            from: Timestamp(from.0),
+            credentials: to_documents(&sources.credentials),
+            legacy_keys: legacy::sentences(&sources.credentials, &scheduled, &sources.findings),
+            templates: to_documents(&sources.templates),
+            rotations: sources.rotations.iter().map(Rotation::from).collect(),
+            revocations: sources.revocations.iter().map(Revocation::from).collect(),
+            leases: sources.leases.iter().map(Lease::from).collect(),
+            findings: findings.map(Finding::from).collect(),
+            receipts: Vec::new(),
+            receipts_forgotten_until: Timestamp::default(),
+            tasks: Vec::new(),
+            records: Vec::new(),
+            chain: AuditChain::from(&sources.chain),
+            identity: sources.identity,
+            objects,
+        }
+    }
+
+    /// Adds a task receipt. Call this before selecting audit records: it extends the report to the task and its leases.
+    pub fn add_receipt(&mut self, jws: String) -> Result<(), ReceiptError> {
+        let signed = SignedTaskReceipt::from_node(jws);
+        let task = signed.read()?;
+        self.objects.add("task", [&task.task]);
+        self.objects.add("lease", task.logins.iter().map(|it| &it.lease));
+        self.objects.add("grant", task.logins.iter().map(|it| &it.lease));
+        self.receipts.push(signed);
+        self.tasks.push(task);
+        Ok(())
+    }
+
+    /// Returns a warning if receipts from the report's period may be missing.
+    #[must_use]
+    pub fn lost_receipts(&self) -> Option<String> {
+        let until = Time(self.receipts_forgotten_until.0);
+        (until.0 >= self.from.0.max(1)).then(|| format!("Tasks that began until {until} may be forgotten."))
+    }
+
+    /// Whether an audit record with this time, principal and object belongs in the report.
+    #[must_use]
+    pub fn covers(&self, at: Time, principal: &str, object: &str) -> bool {
+        at.0 >= self.from.0 && (principal == self.identity.metadata.name || self.objects.contains(object))
+    }
+}
+
+/// A set of object names in the audit log's format.
+#[derive(Debug)]
+struct Objects(BTreeSet<String>);
+
+impl Objects {
+    fn add(&mut self, kind: &str, names: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.0.extend(names.into_iter().map(|name| format!("{kind}/{}", name.as_ref())));
+    }
+
+    /// Also matches a part of an object, such as `version/db@3`, and a list of credentials that includes one.
+    fn contains(&self, object: &str) -> bool {
+        if let Some(list) = object.strip_prefix("credentials/") {
+            let mut names = list.split(' ').next().unwrap_or_default().split(',');
+            return names.any(|name| self.0.contains(&format!("credential/{name}")));
+        }
+        let mut prefixes = object.match_indices(['@', '/']).map(|(at, _)| &object[..at]);
+        self.0.contains(object) || prefixes.any(|prefix| self.0.contains(prefix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_match_parts_and_lists_but_not_longer_names() {
+        let objects = Objects(["credential/db", "version/db"].map(str::to_owned).into());
+        for own in ["credential/db", "credential/db/use", "version/db@3", "credentials/a,db and 2 more"] {
+            assert!(objects.contains(own), "{own}");
+        }
+        for other in ["credential/db2", "target/db", "version/db2@3", "credentials/a,db2", ""] {
+            assert!(!objects.contains(other), "{other}");
+        }
+    }
+}

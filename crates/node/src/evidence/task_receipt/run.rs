@@ -1,0 +1,196 @@
+//! Groups logins and gate calls into the runs of a task.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use model::{
+    State,
+    calls::{RunKey, RunKind, TaskCalls},
+    caps,
+    name::{ConsumerName, IdentityName},
+    process::task_receipt::{LoginRecord, TaskRecord},
+    time::{Span, Time},
+};
+
+pub(super) const PAUSE: Span = caps::RUN_PAUSE;
+/// Maximum number of logins in one receipt.
+pub(super) const LOGINS: usize = 1_000;
+
+pub struct Run<'a> {
+    pub identity: IdentityName,
+    pub task: String,
+    pub started: Time,
+    /// When the run ended or will end. [`Time::MAX`] while an undeclared run has an active login.
+    pub ends: Time,
+    pub(super) declared: Option<Cow<'a, TaskRecord>>,
+    pub(super) subtasks: Vec<String>,
+    pub logins: Vec<Cow<'a, LoginRecord>>,
+    pub(super) calls: Vec<&'a TaskCalls>,
+    /// Whether the run stands for one day of calls made with a listener's fixed password.
+    pub(super) is_daily: bool,
+    pub(super) admissions: Vec<Admission<'a>>,
+}
+
+/// Records that a gate admitted the task without a lease.
+pub(super) struct Admission<'a> {
+    pub(super) gate: &'a ConsumerName,
+    pub(super) last: Time,
+}
+
+enum Part<'a> {
+    Calls(&'a TaskCalls),
+    Admission(Admission<'a>),
+}
+
+/// Returns the recorded runs whose identity and task name satisfy `include`, newest first.
+pub fn runs(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec<Run<'_>> {
+    let mut runs = BTreeMap::new();
+    let mut subtasks: BTreeMap<String, BTreeMap<(Time, String), String>> = BTreeMap::new();
+    for task in state.task_records() {
+        if let Some(parent) = &task.parent {
+            let text = format!("{} by {}", task.name, task.identity);
+            subtasks.entry(parent.to_string()).or_default().insert((task.started, text.clone()), text);
+        }
+        if include(&task.identity, task.name.as_str()) {
+            let key = (task.identity.clone(), task.name.to_string(), task.started);
+            runs.insert(key.clone(), Run { ends: task.ends, declared: Some(task), ..Run::empty(key) });
+        }
+    }
+    for run in runs.values_mut() {
+        let later =
+            subtasks.get(&run.task).into_iter().flat_map(|it| it.range((run.started, String::new())..));
+        let during_run = later.take_while(|((started, _), _)| *started <= run.ends);
+        run.subtasks = during_run.map(|(_, text)| text.clone()).collect();
+    }
+    // Process logins and gate activity in order of their start times, because each of them can extend a run.
+    let mut parts = parts_at_gates(state, &include).into_iter().peekable();
+    for login in state.login_records(|lease| include(&lease.identity, &lease.task)) {
+        while let Some((key, part)) = parts.next_if(|(key, _)| key.2 < login.issued) {
+            add_part(&mut runs, key, part);
+        }
+        let new_key = (login.lease.identity.clone(), login.lease.task.clone(), login.issued);
+        let existing = runs.range(..=&new_key).next_back().filter(|(_, run)| run.takes(&login));
+        let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
+        runs.entry(key.clone()).or_insert_with(|| Run::empty(key)).add(login);
+    }
+    parts.for_each(|(key, part)| add_part(&mut runs, key, part));
+    let days =
+        state.task_calls().iter().filter(|(key, row)| row.run == RunKind::Daily && include(&key.0, &key.1));
+    let days = days.map(|(key, row)| Run {
+        ends: TaskCalls::end_of_day(key.2),
+        calls: vec![row],
+        is_daily: true,
+        ..Run::empty(key.clone())
+    });
+    let mut runs: Vec<Run<'_>> = runs.into_values().chain(days).collect();
+    runs.sort_by(|a, b| (b.started, &b.task).cmp(&(a.started, &a.task)));
+    runs
+}
+
+/// Returns the runs of the subtasks of `run`, at every depth and for every identity, oldest first.
+pub(super) fn subtask_runs<'a>(state: &'a State, run: &Run<'_>) -> Vec<Run<'a>> {
+    if run.subtasks.is_empty() {
+        return Vec::new();
+    }
+    let mut by_parent: BTreeMap<String, Vec<Cow<'_, TaskRecord>>> = BTreeMap::new();
+    for task in state.task_records() {
+        if let Some(parent) = &task.parent {
+            by_parent.entry(parent.to_string()).or_default().push(task);
+        }
+    }
+    let mut found: BTreeSet<RunKey> = BTreeSet::new();
+    let mut parents = vec![(run.task.clone(), run.started..=run.ends)];
+    while let Some((parent, lifetime)) = parents.pop() {
+        for task in by_parent.get(&parent).into_iter().flatten().filter(|it| lifetime.contains(&it.started)) {
+            if found.insert((task.identity.clone(), task.name.to_string(), task.started)) {
+                parents.push((task.name.to_string(), task.started..=task.ends));
+            }
+        }
+    }
+    let names: BTreeSet<&str> = found.iter().map(|(_, name, _)| name.as_str()).collect();
+    let named = runs(state, |_, name| names.contains(name)).into_iter().rev();
+    named.filter(|it| found.contains(&(it.identity.clone(), it.task.clone(), it.started))).collect()
+}
+
+/// Returns the calls and admissions at gates, oldest first. Each key includes the start time.
+fn parts_at_gates(state: &State, include: impl Fn(&IdentityName, &str) -> bool) -> Vec<(RunKey, Part<'_>)> {
+    let calls =
+        state.task_calls().iter().filter(|(key, row)| row.run != RunKind::Daily && include(&key.0, &key.1));
+    let mut parts: Vec<_> = calls.map(|(key, row)| (key.clone(), Part::Calls(row))).collect();
+    for ((identity, task, gate), since, last) in state.admissions().filter(|(it, ..)| include(&it.0, &it.1)) {
+        let started = if last.since(since) <= PAUSE { since } else { last };
+        parts.push(((identity.clone(), task.clone(), started), Part::Admission(Admission { gate, last })));
+    }
+    parts.sort_by_key(|(key, _)| key.2);
+    parts
+}
+
+fn add_part<'a>(runs: &mut BTreeMap<RunKey, Run<'a>>, new_key: RunKey, part: Part<'a>) {
+    let existing =
+        runs.range(..=&new_key).next_back().filter(|(_, run)| run.covers(&new_key.0, &new_key.1, new_key.2));
+    let key = existing.map(|(key, _)| key.clone()).unwrap_or(new_key);
+    let run = runs.entry(key.clone()).or_insert_with(|| Run::empty(key));
+    let (Part::Calls(&TaskCalls { last, .. }) | Part::Admission(Admission { last, .. })) = part;
+    if run.declared.is_none() {
+        run.ends = run.ends.max(last);
+    }
+    match part {
+        Part::Calls(row) => run.calls.push(row),
+        Part::Admission(admission) => run.admissions.push(admission),
+    }
+}
+
+impl<'a> Run<'a> {
+    pub(crate) const fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    /// Whether `at` identifies this run. Later reports from gates can move the start of an undeclared run, so its
+    /// former start time matches too.
+    pub(crate) fn has_started_at(&self, at: Time) -> bool {
+        let can_move = !(self.has_fixed_end() || self.calls.is_empty() && self.admissions.is_empty());
+        self.started == at || can_move && self.started.since(at) <= PAUSE && at <= self.ends
+    }
+
+    fn empty((identity, task, started): RunKey) -> Self {
+        Self {
+            identity,
+            task,
+            started,
+            ends: started,
+            declared: None,
+            subtasks: Vec::new(),
+            logins: Vec::new(),
+            calls: Vec::new(),
+            is_daily: false,
+            admissions: Vec::new(),
+        }
+    }
+
+    /// How long before the run's start or after its end a login with the same task name still belongs to the run.
+    pub(super) const fn slack(&self) -> Span {
+        if self.has_fixed_end() { Span(0) } else { PAUSE }
+    }
+
+    pub(super) const fn has_fixed_end(&self) -> bool {
+        self.declared.is_some() || self.is_daily
+    }
+
+    fn covers(&self, identity: &IdentityName, task: &str, at: Time) -> bool {
+        self.identity == *identity && self.task == task && at.since(self.ends) <= self.slack()
+    }
+
+    fn takes(&self, login: &LoginRecord) -> bool {
+        self.covers(&login.lease.identity, &login.lease.task, login.issued)
+            && (self.declared.is_some() || self.logins.len() < LOGINS)
+    }
+
+    fn add(&mut self, login: Cow<'a, LoginRecord>) {
+        if self.declared.is_none() {
+            self.ends = self.ends.max(login.ended.as_ref().map_or(Time::MAX, |(_, at)| *at));
+        }
+        self.logins.push(login);
+    }
+}

@@ -1,0 +1,322 @@
+mod calls;
+
+use api::v1::{self, admin_service_server::AdminService as _};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use model::{
+    command::{Begin, Command, EndLeases, EnterStep, Finish, IssueLease, PutLeaseTemplate, StartTask},
+    name::{GrantId, NodeId},
+    outcome::CommandEffect,
+    process::{
+        attempt::{AtPlace, Job, PlaceStatus, Sight, Step, StepOutcome},
+        task::{TaskLogin, TaskStep},
+    },
+    resource::identity::Autonomy,
+    sealed::associated,
+    time::Span,
+};
+use serde_json::json;
+
+use super::*;
+use crate::{
+    consensus::Consensus as _,
+    testing::{Node, declare},
+};
+
+const REFUSED: [(&str, PlaceStatus); 1] = [("", PlaceStatus::Refused)];
+
+#[tokio::test]
+async fn a_receipt_claims_the_end_only_when_it_was_seen_at_every_place() {
+    let node = node();
+    start(&node, "nightly", None);
+    apply(&node, EnterStep { task: "nightly".parse().unwrap(), step: "read".into() });
+    let id = lease(&node, "nightly");
+    let open = receipt(&node, "nightly").await;
+    assert_eq!((open.result, open.ended, open.gaps.len()), (ReceiptResult::Open, None, 2), "{open:?}");
+    assert_eq!(open.logins[0].usage.coverage, ReceiptCoverage::Unmeasured);
+
+    end(&node, "nightly");
+    let ending = receipt(&node, "nightly").await;
+    assert_eq!(ending.result, ReceiptResult::Open);
+    assert_eq!(ending.gaps, ["lease-1 is ending, and was not seen to be refused yet"]);
+
+    remove(&node, id, &REFUSED);
+    let ended = receipt(&node, "nightly").await;
+    assert_eq!((ended.result, ended.gaps.len(), ended.declared), (ReceiptResult::Ended, 0, true));
+    assert_eq!((ended.origin.unwrap().by.as_str(), ended.on_behalf_of.as_deref()), ("alice", Some("ann")));
+    assert_eq!(ended.logins[0].places[0].place, "db");
+
+    let cases: [(&[(&str, PlaceStatus)], &str); 3] = [
+        (
+            &[("a", PlaceStatus::Refused), ("b", PlaceStatus::CannotBeAsked)],
+            "lease-2 was not tried at b: why",
+        ),
+        (&[("pool", PlaceStatus::Works)], "lease-3 was still accepted at pool: why"),
+        (&[], "it is not on record where lease-4 was tried"),
+    ];
+    for (places, gap) in cases {
+        use_once(&node, gap, places);
+        let unproven = receipt(&node, gap).await;
+        assert_eq!((unproven.result, unproven.declared), (ReceiptResult::Unproven, false));
+        assert_eq!(unproven.gaps, [gap]);
+    }
+}
+
+#[tokio::test]
+async fn a_task_has_ended_only_when_the_logins_of_its_subtasks_at_every_depth_have() {
+    let node = node();
+    for (places, expected) in
+        [(&[("pool", PlaceStatus::Works)], ReceiptResult::Unproven), (&REFUSED, ReceiptResult::Ended)]
+    {
+        for (task, parent) in [("job", None), ("part", Some("job")), ("detail", Some("part"))] {
+            start(&node, task, parent);
+            apply(&node, EnterStep { task: task.parse().unwrap(), step: "read".into() });
+        }
+        let id = lease(&node, "detail");
+        end(&node, "job");
+        let ending = receipt(&node, "job").await;
+        assert_eq!(ending.result, ReceiptResult::Open);
+        assert_eq!(
+            ending.gaps,
+            [format!("subtask detail: {id} is ending, and was not seen to be refused yet")]
+        );
+
+        remove(&node, id, places);
+        let over = receipt(&node, "job").await;
+        let subtasks: Vec<_> =
+            over.subtask_results.iter().map(|it| (&*it.task, it.result, it.logins)).collect();
+        assert_eq!(subtasks.len(), 2, "an earlier run has subtasks of its own: {subtasks:?}");
+        assert!(subtasks.contains(&("detail", expected, 1)), "{subtasks:?}");
+        assert_eq!((over.result, receipt(&node, "part").await.result), (expected, expected));
+        node.cluster.advance(Span::seconds(1));
+    }
+    let ended = receipt(&node, "job").await;
+    assert_eq!(ended.verdict(), "its logins have ended, and are refused at every known place");
+    let of_the_last_release = TaskReceipt { subtask_results: Vec::new(), ..ended };
+    assert!(of_the_last_release.verdict().contains("does not cover the logins of its subtasks"));
+}
+
+#[tokio::test]
+async fn each_run_has_its_own_logins_and_subtasks_and_pages_hold_each_run_once() {
+    let node = node();
+    for pause in [Span::minutes(5), Span::hours(23), Span(0)] {
+        use_once(&node, "named", &REFUSED);
+        node.cluster.advance(pause);
+    }
+    for subtask in ["first", "second"] {
+        start(&node, "declared", None);
+        apply(&node, EnterStep { task: "declared".parse().unwrap(), step: "read".into() });
+        start(&node, subtask, Some("declared"));
+        use_once(&node, "declared", &REFUSED);
+    }
+    let (mut all, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let request =
+            v1::ListTaskReceiptsRequest { identity: "orders".into(), from_ms: 0, limit: 4, page_token };
+        let page =
+            node.admin().list_task_receipts(node.request("auditor", request)).await.unwrap().into_inner();
+        all.extend(page.receipts.iter().map(|it| SignedTaskReceipt::from(it).read().unwrap()));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            break;
+        }
+    }
+    let line = |it: &TaskReceipt| {
+        let leases: Vec<&str> = it.logins.iter().map(|login| login.lease.as_str()).collect();
+        format!("{}: {}; {}", it.task, leases.join(" "), it.subtasks.join(" "))
+    };
+    let expected = [
+        "second: ; ",
+        "declared: lease-5; second by orders",
+        "first: ; ",
+        "declared: lease-4; first by orders",
+        "named: lease-3; ",
+        "named: lease-1 lease-2; ",
+    ];
+    assert_eq!(all.iter().map(line).collect::<Vec<_>>(), expected);
+
+    let earlier = jws(&node, "declared", all[3].started.0).await.unwrap();
+    assert_eq!(line(&SignedTaskReceipt::from_node(earlier).read().unwrap()), expected[3]);
+    let missed = jws(&node, "declared", 1).await.unwrap_err();
+    assert!(missed.message().contains("the newest started at"), "{missed}");
+    assert!(jws(&node, "other", 0).await.unwrap_err().message().contains("no task `other` is on record"));
+}
+
+#[tokio::test]
+async fn altered_receipts_and_foreign_keys_are_rejected() {
+    let (node, other_cluster) = (node(), node());
+    start(&node, "t", None);
+    start(&other_cluster, "t", None);
+    let (own, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
+    assert_eq!(verify(&own, &keys).unwrap()[0].receipt.task, "t");
+    // Flipping the lowest bit also tries the unused bits of a part's last character.
+    for at in 0..own.len() {
+        let mut altered = own.clone().into_bytes();
+        altered[at] ^= 1;
+        assert!(verify(&String::from_utf8(altered).unwrap(), &keys).is_err(), "byte {at}");
+    }
+    for altered in
+        [format!("{own}A"), format!("{own}="), format!("{own}\n{own}"), own[..own.len() - 1].into()]
+    {
+        assert!(verify(&altered, &keys).is_err(), "{altered}");
+    }
+    assert_eq!(
+        verify(&jws(&other_cluster, "t", 0).await.unwrap(), &keys).unwrap_err(),
+        ReceiptError::Signature
+    );
+    assert_eq!(verify(&own, &TrustedKeys::default()).unwrap_err(), ReceiptError::Signature);
+
+    let claims = SignedTaskReceipt::from_node(own.clone()).receipt;
+    let other = node.context.keys.sign(&node.cluster.local(), "revolve-list+jwt", &claims).unwrap();
+    assert_eq!(verify(&other, &keys).unwrap_err(), ReceiptError::OtherType);
+
+    let public = URL_SAFE_NO_PAD.decode(&verify(&own, &keys).unwrap()[0].key).unwrap();
+    let header = Header { typ: Some(TYPE.into()), ..Header::new(Algorithm::HS256) };
+    let keyed = jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(&public).unwrap()).unwrap();
+    assert_eq!(verify(&keyed, &keys).unwrap_err(), ReceiptError::Algorithm);
+    let none = URL_SAFE_NO_PAD.encode(json!({ "alg": "none", "typ": TYPE }).to_string());
+    assert!(verify(&format!("{none}.{}.", own.split('.').nth(1).unwrap()), &keys).is_err());
+}
+
+#[tokio::test]
+async fn saved_file_formats_are_accepted_and_the_readable_copy_must_match() {
+    let node = node();
+    start(&node, "t", None);
+    let (own, keys) = (jws(&node, "t", 0).await.unwrap(), keys_of(&node));
+    let lines: Vec<_> = own.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+    let signed = serde_json::to_value(SignedTaskReceipt::from_node(own.clone())).unwrap();
+    let files = [
+        (format!("\r\n  {}\r\n", lines.join("\r\n  ")), 1),
+        (format!("{signed:#}").replace('\n', "\r\n"), 1),
+        (json!({ "items": [signed], "next": null }).to_string(), 1),
+        (json!({ "receipts": [signed, signed], "leases": [] }).to_string(), 2),
+    ];
+    for (text, count) in &files {
+        assert_eq!(verify(text, &keys).unwrap().len(), *count, "{text}");
+    }
+    let (mut forged, mut added) = (signed.clone(), signed.clone());
+    forged["receipt"]["result"] = "ended".into();
+    added["result"] = "ended".into();
+    let refused = |file: Value| verify(&file.to_string(), &keys).unwrap_err();
+    assert_eq!(refused(json!({ "receipts": [signed, forged] })), ReceiptError::CopyDiffers);
+    assert_eq!(refused(added), ReceiptError::Malformed);
+    assert_eq!(refused(json!({ "receipts": [] })), ReceiptError::Empty);
+    let hmac = r#"{"keys": [{"kty": "oct", "k": "AAAA"}]}"#;
+    assert_eq!(TrustedKeys::default().add_set(hmac), Err(ReceiptError::KeySet));
+    fuzzing::survives_text(fuzzing::INPUTS, &[&own, &files[1].0, hmac], server::fuzz::task_receipt);
+}
+
+fn node() -> Node {
+    let node = Node::start_upgraded();
+    declare(&node.cluster, &node.context.keys, Vec::new());
+    let template = PutLeaseTemplate {
+        name: "read".parse().unwrap(),
+        target: "db".parse().unwrap(),
+        role: "reader".into(),
+        max_ttl: Span::minutes(10),
+        identities: ["orders".parse().unwrap()].into(),
+        at_once: 0,
+        per_minute: 0,
+        window: None,
+        autonomy: Autonomy::Autonomous,
+        exception: None,
+        may: None,
+        gates: [].into(),
+    };
+    apply(&node, template);
+    node
+}
+
+fn apply(node: &Node, command: impl Into<Command>) -> CommandEffect {
+    node.cluster.apply("alice", command.into()).unwrap()
+}
+
+fn start(node: &Node, name: &str, parent: Option<&str>) {
+    let logins = [TaskLogin { target: "db".parse().unwrap(), role: "reader".into() }].into();
+    let task = StartTask {
+        name: name.parse().unwrap(),
+        identity: "orders".parse().unwrap(),
+        steps: vec![TaskStep { name: "read".into(), logins }],
+        parent: parent.map(|name| name.parse().unwrap()),
+        on_behalf_of: "ann".into(),
+        lasts: Span(0),
+    };
+    apply(node, task);
+}
+
+fn lease(node: &Node, task: &str) -> GrantId {
+    let command = IssueLease {
+        identity: "orders".parse().unwrap(),
+        target: "db".parse().unwrap(),
+        role: "reader".into(),
+        task: task.into(),
+        step: String::new(),
+        ttl: Span(0),
+        from: String::new(),
+        gate: None,
+    };
+    let CommandEffect::Requested(id) = apply(node, command) else { panic!("no lease") };
+    let sealed = node.context.keys.seal(&node.cluster.local(), &"secret".into(), &associated::grant(id));
+    attempt(
+        node,
+        id,
+        Step::Prepare,
+        StepOutcome::Prepared { principal: "user".into(), sealed: sealed.unwrap() },
+    );
+    attempt(node, id, Step::Install, done());
+    id
+}
+
+fn end(node: &Node, task: &str) {
+    apply(
+        node,
+        EndLeases { id: None, task: task.into(), step: String::new(), identity: None, reason: "done".into() },
+    );
+}
+
+fn remove(node: &Node, id: GrantId, places: &[(&str, PlaceStatus)]) {
+    let sight = |(place, found): &(&str, PlaceStatus)| Sight {
+        version: 0,
+        at: AtPlace { place: (*place).into(), found: *found, note: "why".into() },
+    };
+    let seen = StepOutcome::Seen { note: String::new(), places: places.iter().map(sight).collect() };
+    attempt(node, id, Step::Retire, done());
+    attempt(node, id, Step::Sever, done());
+    attempt(node, id, Step::ProveRefused, seen);
+    attempt(node, id, Step::Remove, done());
+}
+
+fn use_once(node: &Node, task: &str, places: &[(&str, PlaceStatus)]) {
+    let id = lease(node, task);
+    end(node, task);
+    remove(node, id, places);
+}
+
+fn attempt(node: &Node, id: GrantId, step: Step, outcome: StepOutcome) {
+    let job = Job::Grant(id);
+    let CommandEffect::Begun { fence } = apply(node, Begin { job, step, node: NodeId(1), measured: None })
+    else {
+        panic!("not begun")
+    };
+    apply(node, Finish { job, fence, outcome });
+}
+
+fn done() -> StepOutcome {
+    StepOutcome::Done { note: String::new() }
+}
+
+fn keys_of(node: &Node) -> TrustedKeys {
+    let mut keys = TrustedKeys::default();
+    keys.add_set(&node.context.keys.verification_keys(&node.cluster.local()).to_string()).unwrap();
+    keys
+}
+
+async fn jws(node: &Node, task: &str, started_ms: u64) -> Result<String, tonic::Status> {
+    let request = v1::GetTaskReceiptRequest { task: task.into(), identity: String::new(), started_ms };
+    let response = node.admin().get_task_receipt(node.request("auditor", request)).await?;
+    Ok(response.into_inner().receipt.unwrap().jws)
+}
+
+async fn receipt(node: &Node, task: &str) -> TaskReceipt {
+    verify(&jws(node, task, 0).await.unwrap(), &keys_of(node)).unwrap().remove(0).receipt
+}

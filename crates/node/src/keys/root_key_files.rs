@@ -1,0 +1,128 @@
+//! The files of this node's current and next root key. They are reloaded when they change, so that a root key can be
+//! replaced without a restart.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use workers::{RootKey, root_key::RootKeyError};
+use zeroize::Zeroizing;
+
+use crate::config::{Config, ConfigError};
+
+/// The environment variables that hold the keys if there are no files.
+const OWN_VARIABLE: &str = "REVOLVE_ROOT_KEY";
+const NEXT_VARIABLE: &str = "REVOLVE_NEXT_ROOT_KEY";
+
+pub struct RootKeyFiles {
+    own: Option<PathBuf>,
+    next: Option<PathBuf>,
+    last_read: [Option<FileStamp>; 2],
+}
+
+/// Device, inode, length and change time.
+type FileStamp = (u64, u64, u64, i64, i64);
+
+#[derive(Debug, thiserror::Error)]
+pub enum RootKeyFileError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    RootKey(#[from] RootKeyError),
+}
+
+impl RootKeyFiles {
+    pub fn new(config: &Config) -> Self {
+        let with_next_suffix = |own: &PathBuf| {
+            let mut name = own.clone().into_os_string();
+            name.push(".next");
+            PathBuf::from(name)
+        };
+        let next =
+            config.next_root_key_file.clone().or_else(|| config.root_key_file.as_ref().map(with_next_suffix));
+        Self { own: config.root_key_file.clone(), next, last_read: [None, None] }
+    }
+
+    /// Returns the current key, followed by the next one if there is one.
+    pub fn read(&mut self) -> Result<Vec<RootKey>, RootKeyFileError> {
+        self.last_read = self.stamps();
+        let own = match (&self.own, std::env::var(OWN_VARIABLE)) {
+            (Some(path), _) => RootKey::read_from(path)?,
+            (None, Ok(text)) => RootKey::from_text(&Zeroizing::new(text))?,
+            (None, Err(_)) => return Err(ConfigError::NoRootKey.into()),
+        };
+        let next = match (&self.next, std::env::var(NEXT_VARIABLE)) {
+            (Some(path), _) if exists(path) => Some(RootKey::read_from(path)?),
+            (_, Ok(text)) => Some(RootKey::from_text(&Zeroizing::new(text))?),
+            (_, Err(_)) => None,
+        };
+        let next = next.filter(|next| next.id() != own.id());
+        Ok([own].into_iter().chain(next).collect())
+    }
+
+    /// Whether a file was changed, replaced or removed since the last read.
+    pub fn have_changed(&self) -> bool {
+        self.stamps() != self.last_read
+    }
+
+    fn stamps(&self) -> [Option<FileStamp>; 2] {
+        [&self.own, &self.next].map(|path| stamp(path.as_deref()?))
+    }
+}
+
+/// An inaccessible file counts as existing, so that reading it reports the error.
+fn exists(path: &Path) -> bool {
+    !matches!(fs::symlink_metadata(path), Err(error) if error.kind() == io::ErrorKind::NotFound)
+}
+
+fn stamp(path: &Path) -> Option<FileStamp> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.dev(), metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn files(folder: &Path) -> RootKeyFiles {
+        let own = folder.join("root.key");
+        let text = format!(
+            "node = 1\ndata = \"data\"\nroot_key_file = \"{}\"\n[listen]\nclient = \"127.0.0.1:1\"\n\
+             peer = \"127.0.0.1:2\"\n[peers]\n1 = \"127.0.0.1:2\"\n",
+            own.display()
+        );
+        RootKeyFiles::new(&toml::from_str(&text).unwrap())
+    }
+
+    #[test]
+    fn the_next_key_can_be_added_later_and_replace_the_current_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let (own, next) = (folder.path().join("root.key"), folder.path().join("root.key.next"));
+        let mut files = files(folder.path());
+        assert!(matches!(files.read(), Err(RootKeyFileError::RootKey(RootKeyError::Unreadable { .. }))));
+        let old = RootKey::generate_to(&own).unwrap().id();
+        assert!(files.have_changed());
+        assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [old]);
+        assert!(!files.have_changed());
+        let new = RootKey::generate_to(&next).unwrap().id();
+        assert!(files.have_changed());
+        assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [old, new]);
+        fs::rename(&next, &own).unwrap();
+        assert!(files.have_changed());
+        assert_eq!(files.read().unwrap().iter().map(RootKey::id).collect::<Vec<_>>(), [new]);
+        // The same key twice is one key.
+        fs::copy(&own, &next).unwrap();
+        assert_eq!(files.read().unwrap().len(), 1);
+    }
+
+    #[test]
+    fn an_unusable_next_key_is_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        RootKey::generate_to(&folder.path().join("root.key")).unwrap();
+        fs::create_dir(folder.path().join("root.key.next")).unwrap();
+        let read = files(folder.path()).read();
+        assert!(matches!(read, Err(RootKeyFileError::RootKey(RootKeyError::NotAFile(_)))), "{read:?}");
+    }
+}

@@ -1,0 +1,27 @@
+//! The services and background loops of a Revolve node. It authorizes calls and audits refusals; the `model` crate
+//! makes the decisions, and `workers` acts on targets. The HTTP API and the dashboard are built on this crate.
+
+pub mod auth;
+pub mod config;
+pub mod consensus;
+pub mod error;
+pub mod evidence;
+pub mod files;
+pub mod join;
+pub mod keys;
+pub mod ledger_file;
+pub mod logs;
+mod pace;
+pub mod pki;
+pub mod reconcile;
+pub mod service;
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used, reason = "only tests use it")]
+pub mod testing;
+pub mod time_zones;
+pub mod trace;
+pub mod transport;
+pub mod version;
+
+#[cfg(test)]
+use providers as _;

@@ -1,0 +1,348 @@
+//! TLS on the client port: its server certificate, and the client certificates that it accepts and issues.
+
+use std::{
+    borrow::Borrow,
+    collections::BTreeSet,
+    error::Error,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use model::{
+    State,
+    name::NodeId,
+    time::{Span, Time},
+};
+use rustls::{
+    ServerConfig,
+    version::{TLS12, TLS13},
+};
+use tls::{
+    AcceptOptions, AcceptedConnection, Authority, Clock, Connections, Files, Leaf, Own, Throttle, TlsError,
+    Trust, accept, server_config,
+};
+use tokio::net::TcpListener;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use workers::RootKey;
+
+use super::{authority, server_name};
+use crate::{
+    auth::{authenticator::ANONYMOUS, refusals::Refusals},
+    config::{ClientTls, Config},
+    consensus::Consensus,
+};
+
+/// `h2` for gRPC, and `http/1.1` for browsers and Prometheus.
+const ALPN: [&str; 2] = ["h2", "http/1.1"];
+/// Maximum wait between expiry checks, because the clock may be corrected.
+const EXPIRY_CHECK: Duration = Duration::from_secs(1);
+const RENEWAL_RETRY: Duration = Duration::from_secs(5);
+/// How often certificate files are checked for changes.
+const FILES_CHECK: Duration = Duration::from_secs(1);
+
+/// Clones share the same state.
+#[derive(Clone)]
+pub struct ClientPortTls(Arc<Inner>);
+
+struct Inner {
+    leaf: Leaf,
+    clock: Clock,
+    /// One CA for each root key. The first one issues certificates.
+    authorities: Mutex<Vec<Authority>>,
+    own: Own,
+    /// The operator's own certificate, if one is configured.
+    files: Option<Files>,
+    trust: Trust,
+    connections: Connections,
+    /// `None` if the port uses plain text.
+    config: Option<Arc<ServerConfig>>,
+    is_mutual: bool,
+    throttle: Throttle,
+}
+
+impl ClientPortTls {
+    /// Issues under the first root key, and accepts certificates issued under any of them.
+    pub fn new<K: Borrow<RootKey>>(config: &Config, roots: &[K], clock: Clock) -> Result<Self, TlsError> {
+        let authorities = derive(roots)?;
+        let leaf = Leaf {
+            name: server_name(NodeId(config.node)),
+            hosts: host_names(config),
+            serves: true,
+            calls: false,
+            lifetime: config.certificates.lifetime(),
+        };
+        let files = config
+            .tls
+            .as_ref()
+            .map(|tls| Files { certificate: tls.cert_file.clone(), key: tls.key_file.clone() });
+        let own = match &files {
+            Some(files) => files.load()?,
+            None => issuer(&authorities)?.issue(&leaf, &clock)?.certified()?,
+        };
+        let own = Own::new(own)?;
+        let connections = Connections::default();
+        let trust = Trust::new(&authorities, connections.revoked().clone())?;
+        let server = |clients| server_config(own.clone(), clients, &clock, &[&TLS13, &TLS12], &ALPN);
+        let is_mutual = matches!(config.listen.client_tls, ClientTls::Mutual);
+        let config = match config.listen.client_tls {
+            ClientTls::Mutual => Some(server(Some(trust.clone()))?),
+            ClientTls::Server => Some(server(None)?),
+            ClientTls::Off => None,
+        };
+        Ok(Self(Arc::new(Inner {
+            leaf,
+            clock,
+            authorities: Mutex::new(authorities),
+            own,
+            files,
+            trust,
+            connections,
+            config: config.map(Arc::new),
+            is_mutual,
+            throttle: Throttle::default(),
+        })))
+    }
+
+    /// Leaves open connections untouched. Fails without changing anything if `roots` is empty.
+    pub fn set_root_keys<K: Borrow<RootKey>>(&self, roots: &[K]) -> Result<(), TlsError> {
+        let authorities = derive(roots)?;
+        self.0.trust.replace(&authorities)?;
+        *self.authorities() = authorities;
+        if self.0.files.is_none() { self.renew() } else { Ok(()) }
+    }
+
+    /// The CA certificates that clients check this port against.
+    pub(crate) fn authorities_pem(&self) -> String {
+        self.authorities().iter().map(Authority::pem).collect()
+    }
+
+    /// The CA fingerprint that a join token carries, or `None` if the port uses plain text.
+    pub(crate) fn authority_fingerprint(&self) -> Option<[u8; 32]> {
+        self.0.config.as_ref()?;
+        self.authorities().first().map(Authority::fingerprint)
+    }
+
+    pub fn speaks_plain_text(&self) -> bool {
+        self.0.config.is_none()
+    }
+
+    pub fn asks_for_certificates(&self) -> bool {
+        self.0.is_mutual
+    }
+
+    /// Issues a client certificate for the key of `request`, a PEM certificate signing request.
+    pub fn sign(
+        &self,
+        root: &RootKey,
+        request: &str,
+        name: &str,
+        serial: &[u8],
+        lifetime: Duration,
+    ) -> Result<String, TlsError> {
+        let leaf = Leaf { name: name.to_owned(), hosts: Vec::new(), serves: false, calls: true, lifetime };
+        authority(root)?.sign(request, &leaf, serial, &self.0.clock)
+    }
+
+    /// When the server certificate expires, or `None` if the port uses plain text.
+    pub fn expires(&self) -> Option<Time> {
+        let end = Time(u64::try_from(self.0.own.facts().not_after.as_millis()).unwrap_or(u64::MAX));
+        self.0.config.as_ref().map(|_| end)
+    }
+
+    /// The lifetime of the certificates that this node issues to itself.
+    pub fn lifetime(&self) -> Span {
+        Span(u64::try_from(self.0.leaf.lifetime.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Returns a stream of the connections whose handshake succeeds. Returns the listener as the error if the port uses
+    /// plain text.
+    pub fn incoming(
+        &self,
+        listener: TcpListener,
+        refusals: Arc<Refusals>,
+        shutdown: CancellationToken,
+    ) -> Result<ReceiverStream<std::io::Result<AcceptedConnection>>, TcpListener> {
+        let Some(config) = &self.0.config else { return Err(listener) };
+        let tls = self.clone();
+        let options = AcceptOptions {
+            config: Arc::clone(config),
+            connections: self.0.connections.clone(),
+            refused: Arc::new(move |from: SocketAddr, refusal| {
+                let (from, code) = (from.ip(), refusal.code);
+                if tls.0.throttle.is_news(Some(from), code) {
+                    tracing::warn!(%from, code, "refused on the client port: {}", refusal.message);
+                    refusals.record(ANONYMOUS, "client.connect", &format!("address/{from}"), code);
+                }
+            }),
+            shutdown,
+        };
+        Ok(accept(listener, options))
+    }
+
+    /// Renews the server certificate before it expires, or reloads its files when they change, until `shutdown`.
+    pub async fn keep_renewed(self, shutdown: CancellationToken) {
+        match self.0.files.clone() {
+            Some(files) => self.reload_changed_files(files, shutdown).await,
+            None => self.renew_before_expiry(shutdown).await,
+        }
+    }
+
+    async fn renew_before_expiry(self, shutdown: CancellationToken) {
+        loop {
+            let wait = self.0.own.renew_in(self.0.clock.now());
+            let wait = if wait.is_zero() {
+                match self.renew() {
+                    Ok(()) => {
+                        let serial = self.0.own.facts().serial;
+                        tracing::info!(serial, "the certificate of the client port was renewed");
+                        Duration::ZERO
+                    }
+                    Err(error) => {
+                        let error = &error as &dyn Error;
+                        tracing::error!(error, "failed to renew the certificate of the client port");
+                        RENEWAL_RETRY
+                    }
+                }
+            } else {
+                wait.min(EXPIRY_CHECK)
+            };
+            if shutdown.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    async fn reload_changed_files(self, files: Files, shutdown: CancellationToken) {
+        let mut loaded = files.stamp().ok();
+        while shutdown.run_until_cancelled(tokio::time::sleep(FILES_CHECK)).await.is_some() {
+            let stamp = files.stamp().ok();
+            if stamp == loaded || stamp.is_none() {
+                continue;
+            }
+            // Partly written files fail to load, but their stamp changes again when the write completes.
+            loaded = stamp;
+            match self.reload_files() {
+                Ok(()) => {
+                    let serial = self.0.own.facts().serial;
+                    tracing::info!(serial, "the certificate of the client port was reloaded");
+                }
+                Err(error) => {
+                    let error = &error as &dyn Error;
+                    tracing::error!(
+                        error,
+                        "the new certificate files cannot be used; keeping the previous certificate"
+                    );
+                }
+            }
+        }
+    }
+
+    pub fn check_files(&self) -> Result<(), TlsError> {
+        self.0.files.as_ref().map_or(Ok(()), |files| files.load().map(drop))
+    }
+
+    pub fn reload_files(&self) -> Result<(), TlsError> {
+        self.0.files.as_ref().map_or(Ok(()), |files| self.0.own.replace(files.load()?))
+    }
+
+    fn renew(&self) -> Result<(), TlsError> {
+        let issued = issuer(&self.authorities())?.issue(&self.0.leaf, &self.0.clock)?;
+        self.0.own.replace(issued.certified()?)
+    }
+
+    /// Refuses client certificates that are revoked in `state`, and closes their connections.
+    pub fn apply_revocations(&self, state: &State) {
+        let serials: BTreeSet<String> = state.revoked_serials().map(ToString::to_string).collect();
+        let closed = self.0.connections.revoke(serials, BTreeSet::new());
+        if closed > 0 {
+            tracing::warn!(connections = closed, "connections with a revoked certificate were closed");
+        }
+    }
+
+    /// Applies new revocations, and closes connections whose certificate has expired, until `shutdown`.
+    pub async fn watch_revocations(self, consensus: Arc<dyn Consensus>, shutdown: CancellationToken) {
+        let version = || consensus.local().certificates().digest();
+        let apply = || self.apply_revocations(&consensus.local());
+        self.0.connections.keep_good(&self.0.clock, consensus.watch(), version, apply, shutdown).await;
+    }
+
+    /// Replaces the external CAs (PEM) whose client certificates are accepted.
+    pub(crate) fn invite(&self, authorities: &BTreeSet<String>) -> Result<(), TlsError> {
+        self.0.trust.invite(&authorities.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    fn authorities(&self) -> MutexGuard<'_, Vec<Authority>> {
+        self.0.authorities.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn derive<K: Borrow<RootKey>>(roots: &[K]) -> Result<Vec<Authority>, TlsError> {
+    if roots.is_empty() {
+        return Err(TlsError::NoAuthority);
+    }
+    roots.iter().map(|root| authority(root.borrow())).collect()
+}
+
+fn issuer(authorities: &[Authority]) -> Result<&Authority, TlsError> {
+    authorities.first().ok_or(TlsError::NoAuthority)
+}
+
+/// Returns the host names and addresses under which clients may reach this node.
+fn host_names(config: &Config) -> Vec<String> {
+    let mut names = BTreeSet::from([server_name(NodeId(config.node))]);
+    let ip = config.listen.client.ip();
+    if !ip.is_unspecified() {
+        names.insert(ip.to_string());
+    }
+    // Include the peer address, because a joining node may know no other name.
+    let addresses = [&config.listen.advertise, &config.listen.advertise_peer].into_iter().flatten();
+    let addresses = addresses.chain(config.peers.get(&config.node.to_string()));
+    let hosts = addresses.filter_map(|address| address.rsplit_once(':'));
+    names.extend(hosts.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
+    let is_loopback = |name: &String| name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    if names.iter().any(is_loopback) {
+        names.insert("localhost".to_owned());
+    }
+    names.extend(config.certificates.names.iter().cloned());
+    names.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use workers::RootKey;
+
+    use super::*;
+
+    fn config(more: &str) -> Config {
+        let text = format!(
+            "node = 1\ndata = \"d\"\n[listen]\nclient = \"127.0.0.1:7800\"\npeer = \"127.0.0.1:7801\"\n\
+             advertise = \"db.example.org:7800\"\n[peers]\n1 = \"127.0.0.1:7801\"\n{more}"
+        );
+        toml::from_str(&text).unwrap()
+    }
+
+    fn clock() -> Clock {
+        Clock::new(|| Duration::from_secs(1_800_000_000))
+    }
+
+    #[test]
+    fn the_certificate_covers_all_names_of_the_node() {
+        let named = host_names(&config("[certificates]\nnames = [\"lb.example.org\"]"));
+        let expected =
+            ["127.0.0.1", "db.example.org", "lb.example.org", "localhost", "node-1.client.revolve"];
+        assert_eq!(named, expected);
+    }
+
+    #[test]
+    fn a_new_root_key_reissues_the_certificate_and_both_cas_are_published() {
+        let (old, new) = (RootKey::generate(), RootKey::generate());
+        let port = ClientPortTls::new(&config(""), &[&old], clock()).unwrap();
+        let before = port.0.own.facts().serial;
+        port.set_root_keys(&[&new, &old]).unwrap();
+        assert_ne!(port.0.own.facts().serial, before);
+        assert_eq!(port.authorities_pem().matches("BEGIN CERTIFICATE").count(), 2);
+        assert!(port.set_root_keys::<RootKey>(&[]).is_err());
+    }
+}

@@ -1,0 +1,158 @@
+//! Reconcilers: loops that compare the state with the desired state and act. Each rereads the state on a change and on
+//! a timer.
+
+pub(crate) mod access;
+pub(crate) mod consumer_address;
+pub mod data_keys;
+mod executor;
+mod former_servers;
+pub mod leader;
+pub mod login_checks;
+pub mod networks;
+pub mod notifications;
+pub mod runtime;
+pub mod task;
+pub mod worker;
+
+use std::{sync::Arc, time::Duration};
+
+use cluster::Progress;
+pub use executor::NodeExecutor;
+use futures::future::BoxFuture;
+use model::{
+    State, Work,
+    command::{Command, RecordNews, SetZones},
+    name::{CredentialName, NodeId},
+    process::{
+        attempt::{Liveness, StepOutcome},
+        grant::Grant,
+    },
+    resource::{
+        notification::{FindingChanges, Notification},
+        target::Target,
+    },
+    sealed::{Ciphertext, Place},
+    time::{Span, Time},
+    usage::{Measurement, Usage},
+};
+use runtime::Runtime;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use workers::steps::StoreLook;
+
+use crate::consensus::Consensus;
+
+/// The actor in the audit log for actions that the cluster takes by itself.
+const SYSTEM_ACTOR: &str = "system";
+/// Minimum time between two reads of the state.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+
+/// A node's side effects outside the cluster. The simulation has its own implementation.
+pub trait StepExecutor: Send + Sync + 'static {
+    /// The commands that a new cluster needs first.
+    fn bootstrap_commands(&self, state: &State) -> Vec<Command>;
+
+    /// Time zone rules that are newer than the cluster's.
+    fn zones(&self, _state: &State) -> Option<SetZones> {
+        None
+    }
+
+    /// The maximum number of concurrent steps that this node may perform at the target.
+    fn steps_at_once(&self, _target: &Target) -> usize {
+        usize::MAX
+    }
+
+    /// Reseals a value under the active data key. Returns `None` if it cannot be opened.
+    fn reseal(&self, _state: &State, _place: &Place, _sealed: &Ciphertext) -> Option<Ciphertext> {
+        None
+    }
+
+    /// Tries to log in once, without changing the target. Also returns a human-readable reason.
+    fn probe_login<'a>(
+        &'a self,
+        _state: &'a State,
+        _credential: &'a CredentialName,
+        _version: u32,
+        _timeout: Duration,
+    ) -> BoxFuture<'a, (Liveness, String)> {
+        Box::pin(async { (Liveness::Unknown, "this node cannot log in anywhere".to_owned()) })
+    }
+
+    /// Checks a credential's stores and repairs them where that is safe.
+    fn look_at_stores<'a>(
+        &'a self,
+        _state: &'a State,
+        _credential: &'a CredentialName,
+        _timeout: Duration,
+    ) -> BoxFuture<'a, StoreLook> {
+        Box::pin(async { StoreLook::default() })
+    }
+
+    /// Queries the target for the privileges and activity of a lease's login. A failure also yields a measurement,
+    /// which records the cause as its gap.
+    fn measure<'a>(&'a self, _state: &'a State, _lease: &'a Grant) -> BoxFuture<'a, Measurement> {
+        let usage = Usage::unmeasured("this node cannot ask targets");
+        Box::pin(async { Measurement { usage, ..Measurement::default() } })
+    }
+
+    /// Sends a notification and returns the result to commit.
+    fn notify<'a>(
+        &'a self,
+        _state: &'a State,
+        row: &'a Notification,
+        _changes: FindingChanges,
+        _now: Time,
+    ) -> BoxFuture<'a, RecordNews> {
+        let failure = Some(("this node cannot tell anybody".to_owned(), Span::minutes(1)));
+        let (name, since) = (row.name.clone(), row.since);
+        Box::pin(async move { RecordNews { failure, ..RecordNews::empty(name, since) } })
+    }
+
+    /// Performs a step. `fence` is the fencing number of its intent, which `state` includes.
+    fn perform<'a>(
+        &'a self,
+        state: &'a State,
+        work: &'a Work,
+        fence: u64,
+        timeout: Duration,
+    ) -> BoxFuture<'a, StepOutcome>;
+}
+
+#[derive(Clone)]
+pub struct Context {
+    pub node: NodeId,
+    pub consensus: Arc<dyn Consensus>,
+    pub executor: Arc<dyn StepExecutor>,
+    pub runtime: Arc<dyn Runtime>,
+    pub concurrent_steps: usize,
+}
+
+impl Context {
+    /// The actor in the audit log.
+    fn actor(&self) -> String {
+        self.node.to_string()
+    }
+
+    /// Waits for a change or for `max_wait`, and returns false at shutdown. Changes within [`MIN_PAUSE`] are coalesced.
+    async fn wake(
+        &self,
+        changes: &mut watch::Receiver<Progress>,
+        max_wait: Duration,
+        shutdown: &CancellationToken,
+    ) -> bool {
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => false,
+            changed = self.change_after_pause(changes) => changed.is_ok(),
+            () = self.runtime.sleep(max_wait) => true,
+        }
+    }
+
+    async fn change_after_pause(
+        &self,
+        changes: &mut watch::Receiver<Progress>,
+    ) -> Result<(), watch::error::RecvError> {
+        self.runtime.sleep(MIN_PAUSE).await;
+        changes.changed().await
+    }
+}

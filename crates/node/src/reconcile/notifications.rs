@@ -1,0 +1,164 @@
+//! Sends notifications from the leader. The state holds both the findings and what was sent. A delivery is committed
+//! after sending, so a leader change may duplicate a message but never loses one.
+
+pub(crate) mod delivery;
+mod round;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use model::{
+    State,
+    command::{Command, RecordNews},
+    name::{NodeId, NotificationName},
+    resource::notification::{FindingChanges, Notification},
+    time::{Span, Time},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{Context, SYSTEM_ACTOR};
+use crate::{consensus::ClusterView, pace::aside};
+
+/// How long changes are batched into one message.
+const GATHER: Duration = Duration::from_secs(3);
+/// Findings also arise with time, such as an overdue event.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a message in flight gets to finish when the node stops.
+const GRACE: Duration = Duration::from_secs(1);
+/// Pause before a delivery record is proposed again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const COMMIT_ATTEMPTS: usize = 100;
+
+struct Teller {
+    context: Context,
+    /// Notifications with a message in flight. They do not block each other.
+    busy: Mutex<BTreeSet<NotificationName>>,
+    sends: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+pub async fn run(context: Context, shutdown: CancellationToken) {
+    let mut changes = context.consensus.watch();
+    let (busy, sends) = (Mutex::default(), TaskTracker::new());
+    let dispatcher = Arc::new(Teller { context, busy, sends, shutdown: shutdown.clone() });
+    let mut silent = BTreeMap::new();
+    loop {
+        let is_leader = changes.borrow_and_update().is_leader;
+        let mut max_wait = POLL_INTERVAL;
+        if is_leader {
+            max_wait = dispatcher.look(&mut silent).await;
+        } else {
+            silent.clear();
+        }
+        if !dispatcher.context.wake(&mut changes, max_wait, &shutdown).await {
+            break;
+        }
+        if shutdown.run_until_cancelled(dispatcher.context.runtime.sleep(GATHER)).await.is_none() {
+            break;
+        }
+    }
+    dispatcher.sends.close();
+    dispatcher.sends.wait().await;
+}
+
+impl Teller {
+    /// Starts sending the messages that are due, and returns how long to wait before checking again.
+    async fn look(self: &Arc<Self>, silent: &mut BTreeMap<NodeId, Time>) -> Duration {
+        let Context { consensus, runtime, .. } = &self.context;
+        let now = consensus.now();
+        note_silent(silent, &consensus.view(), now);
+        if consensus.local().notifications().is_empty() {
+            return POLL_INTERVAL;
+        }
+        // Read before the state, so that the state includes every finished delivery.
+        let busy = self.busy().clone();
+        // The current state includes the previous leader's deliveries.
+        let state = match consensus.read().await {
+            Ok(state) if !state.is_observing() => state,
+            Ok(_) | Err(_) => return POLL_INTERVAL,
+        };
+        let mut max_wait = POLL_INTERVAL;
+        for row in state.notifications().values().filter(|row| !busy.contains(&row.name)) {
+            if let Some(failure) = row.failure.as_ref().filter(|_| !row.is_ready(now)) {
+                max_wait = max_wait.min(runtime.until(failure.not_before));
+                continue;
+            }
+            let changes = row.news(aside(|| state.conditions(row, now, silent)), now);
+            if !changes.is_empty() {
+                self.start(&state, row.clone(), changes);
+            }
+        }
+        max_wait
+    }
+
+    fn start(self: &Arc<Self>, state: &Arc<State>, row: Notification, changes: FindingChanges) {
+        self.busy().insert(row.name.clone());
+        let (dispatcher, state) = (Arc::clone(self), Arc::clone(state));
+        self.context.runtime.spawn(Box::pin(self.sends.track_future(async move {
+            let record =
+                dispatcher.context.executor.notify(&state, &row, changes, dispatcher.context.consensus.now());
+            let record = tokio::select! {
+                record = record => Some(record),
+                () = dispatcher.no_more_time() => None,
+            };
+            for record in record.into_iter().flat_map(apart) {
+                dispatcher.commit(record).await;
+            }
+            dispatcher.busy().remove(&row.name);
+        })));
+    }
+
+    async fn no_more_time(&self) {
+        self.shutdown.cancelled().await;
+        self.context.runtime.sleep(GRACE).await;
+    }
+
+    async fn commit(&self, record: RecordNews) {
+        if let Some((why, _)) = &record.failure {
+            tracing::warn!(notification = %record.name, why, "failed to send a notification");
+        }
+        let command = Command::from(record);
+        for _ in 0..COMMIT_ATTEMPTS {
+            match self.context.consensus.propose(SYSTEM_ACTOR.to_owned(), command.clone()).await {
+                Ok(Ok(_)) => return,
+                Ok(Err(refusal)) => return tracing::info!(%refusal, "recording the delivery was refused"),
+                Err(error) => tracing::debug!(%error, "failed to record the delivery; retrying"),
+            }
+            self.context.runtime.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn busy(&self) -> MutexGuard<'_, BTreeSet<NotificationName>> {
+        self.busy.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Splits a partly failed delivery into two records, so that the audit log names the findings that were delivered.
+fn apart(mut record: RecordNews) -> Vec<RecordNews> {
+    if record.told.is_empty() || record.failure.is_none() {
+        return vec![record];
+    }
+    let failed =
+        RecordNews { failure: record.failure.take(), ..RecordNews::empty(record.name.clone(), record.since) };
+    vec![record, failed]
+}
+
+/// Tracks since when each node has been unreachable. A new leader starts from the node's last response that it knows
+/// of.
+fn note_silent(silent: &mut BTreeMap<NodeId, Time>, view: &ClusterView, now: Time) {
+    let unreachable = view.members.iter().filter(|it| it.id != view.node && !view.reachable.contains(&it.id));
+    let unreachable: BTreeMap<NodeId, Time> = unreachable
+        .map(|member| {
+            let silence = member.silent_for.map_or(0, |span| u64::try_from(span.as_millis()).unwrap_or(0));
+            let since = Time(now.0.saturating_sub(Span(silence).0));
+            (member.id, silent.get(&member.id).copied().unwrap_or(since))
+        })
+        .collect();
+    *silent = unreachable;
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,53 @@
+//! Time and tasks for the reconcilers, so that a simulation can provide its own.
+
+use std::{
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
+
+use cluster::Cluster;
+use futures::future::BoxFuture;
+use model::time::{Span, Time};
+
+pub trait Runtime: Send + Sync + 'static {
+    /// This node's best estimate of the time. It may jump when it is corrected.
+    fn now(&self) -> Time;
+
+    /// Time since the process started, by a monotonic clock.
+    fn uptime(&self) -> Duration;
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Zero when `at` has passed.
+    fn until(&self, at: Time) -> Duration {
+        duration(at.since(self.now()))
+    }
+}
+
+/// Takes the time from the cluster, not from the wall clock.
+pub struct TokioRuntime(pub Cluster);
+
+impl Runtime for TokioRuntime {
+    fn now(&self) -> Time {
+        self.0.now()
+    }
+
+    fn uptime(&self) -> Duration {
+        static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+        START.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        drop(tokio::spawn(task));
+    }
+}
+
+pub(crate) const fn duration(span: Span) -> Duration {
+    Duration::from_millis(span.0)
+}

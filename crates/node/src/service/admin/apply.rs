@@ -1,0 +1,235 @@
+//! Applies declared resources, or reports what applying them would change.
+//!
+//! The whole request is parsed, validated, sealed and simulated before the first command is proposed, so that a file
+//! with an error changes nothing. Unchanged resources are skipped. Commands are proposed kind by kind, in dependency
+//! order.
+
+mod permissions;
+mod plan;
+mod secret_redirects;
+mod store_checks;
+mod target_checks;
+
+use std::sync::Arc;
+
+use api::v1;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use model::{
+    State,
+    command::{Command, StampedCommand},
+    outcome::CommandEffect,
+    time::{Span, Time},
+};
+use plan::{PlannedChange, SuppliedSecret, at_place, plan};
+
+use super::schedule;
+use crate::{error::CallError, pace::Pace, service::call::Call};
+
+/// The maximum number of concurrent proposals of one call.
+const AT_ONCE: usize = 256;
+
+pub(super) async fn apply(call: &Call, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, CallError> {
+    let v1::ApplyRequest { resources, dry_run, brief } = request;
+    let (before, mut planned) = prepare(call, resources, dry_run).await?;
+    secret_redirects::check(call, &before, &planned)?;
+    let notes = target_checks::try_adopted_passwords(call, &before, &mut planned).await?;
+    let (before, simulation) = rehearse(call, before, &planned, dry_run).await?;
+    permissions::check(call, &before, &planned, &simulation)?;
+    let mut notes = target_checks::ask_targets(call, &before, &simulation, &planned, notes).await?;
+    store_checks::ask_stores(call, &simulation, &planned, &mut notes).await?;
+    let (after, effects) = if dry_run {
+        (Arc::clone(&simulation.after), simulation.wholes().collect())
+    } else {
+        let effects = commit(call, &planned, &simulation).await?;
+        (call.local_state(), effects)
+    };
+    let results: Vec<_> = planned.into_iter().map(|(planned, _)| planned).zip(effects).collect();
+    let now = call.now();
+    let changes = results.into_iter().zip(notes).map(|((planned, effect), notes)| {
+        let change = if brief {
+            brief_change(planned, &effect)
+        } else {
+            full_change(planned, &effect, &before, &after, now)?
+        };
+        Ok::<_, CallError>(v1::ResourceChange { notes, ..change })
+    });
+    let mut changes: Vec<_> = changes.collect::<Result<_, _>>()?;
+    if !brief {
+        schedule::show_deferrals(&after, now, &mut changes);
+    }
+    Ok(v1::ApplyResponse { changes })
+}
+
+/// Plans against the local state if possible, because the model validates every command again on commit. The current
+/// state is needed only for refusals, dry runs and changed timings.
+async fn prepare(
+    call: &Call,
+    resources: Vec<v1::Resource>,
+    dry_run: bool,
+) -> Result<(Arc<State>, Vec<(PlannedChange, Command)>), CallError> {
+    let local = call.local_state();
+    // A schedule that this node has not seen yet must keep its phase.
+    let changes_timing = |(_, command): &(PlannedChange, Command)| {
+        let Command::PutSchedule(put) = command else { return false };
+        local.schedules().get(&put.name).is_none_or(|old| old.timing != put.timing)
+    };
+    if !dry_run
+        && let Ok(planned) = plan(call, &local, resources.clone()).await
+        && !planned.iter().any(changes_timing)
+    {
+        return Ok((local, planned));
+    }
+    let current = call.current_state().await?;
+    let planned = plan(call, &current, resources).await?;
+    Ok((current, planned))
+}
+
+struct DryRun {
+    after: Arc<State>,
+    outcomes: Vec<CommandEffect>,
+    /// Whether each resource's labels change.
+    labelled: Vec<bool>,
+}
+
+impl DryRun {
+    /// The outcome for each resource, including its labels.
+    fn wholes(&self) -> impl Iterator<Item = CommandEffect> {
+        self.outcomes.iter().zip(&self.labelled).map(|(outcome, labelled)| whole(outcome.clone(), *labelled))
+    }
+}
+
+/// A change of labels alone counts as a change.
+fn whole(outcome: CommandEffect, labelled: bool) -> CommandEffect {
+    if labelled && outcome == CommandEffect::Unchanged { CommandEffect::Changed } else { outcome }
+}
+
+/// Applies the commands to a copy of the state, with the same code and refusals as a commit. The local state may be
+/// stale, so a refusal or an unchanged resource is confirmed against the current state.
+async fn rehearse(
+    call: &Call,
+    local: Arc<State>,
+    planned: &[(PlannedChange, Command)],
+    is_current: bool,
+) -> Result<(Arc<State>, DryRun), CallError> {
+    let simulation = rehearse_on(call, &local, planned).await;
+    let changes_all = |it: &DryRun| !it.outcomes.contains(&CommandEffect::Unchanged);
+    if is_current || simulation.as_ref().is_ok_and(changes_all) {
+        return Ok((local, simulation?));
+    }
+    let current = call.current_state().await?;
+    let simulation = rehearse_on(call, &current, planned).await?;
+    Ok((current, simulation))
+}
+
+async fn rehearse_on(
+    call: &Call,
+    before: &State,
+    planned: &[(PlannedChange, Command)],
+) -> Result<DryRun, CallError> {
+    let (mut state, at) = (before.clone(), call.now());
+    let (mut outcomes, mut labelled) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
+    let mut pace = Pace::new();
+    for (change, command) in planned {
+        let actor = call.actor(before);
+        let mut apply = |command| {
+            let outcome = state.apply(&StampedCommand { at, actor: actor.clone(), command });
+            outcome.map_err(|refusal| {
+                call.note_object(change.kind.as_str(), &change.name);
+                at_place(CallError::Refused(refusal), &change.place)
+            })
+        };
+        outcomes.push(apply(command.clone())?);
+        let labels = change.labels.clone().map(|set| apply(set.into())).transpose()?;
+        labelled.push(labels.is_some_and(|outcome| outcome != CommandEffect::Unchanged));
+        pace.part_done().await;
+    }
+    Ok(DryRun { after: Arc::new(state), outcomes, labelled })
+}
+
+async fn commit(
+    call: &Call,
+    planned: &[(PlannedChange, Command)],
+    simulation: &DryRun,
+) -> Result<Vec<CommandEffect>, CallError> {
+    let expected = simulation.outcomes.iter().zip(&simulation.labelled);
+    let all: Vec<_> = planned.iter().zip(expected).collect();
+    let mut effects: Vec<CommandEffect> = Vec::with_capacity(all.len());
+    for kind in all.chunk_by(|((change, _), _), ((other, _), _)| change.kind == other.kind) {
+        let first = effects.is_empty();
+        let is_only_command = first && kind.len() == 1;
+        let proposed = kind.iter().map(|((change, command), (expected, labelled))| {
+            let command = (**expected != CommandEffect::Unchanged).then_some(command);
+            propose(call, change, command, **labelled, is_only_command)
+        });
+        let proposed: Vec<_> = proposed.collect();
+        let outcomes: Vec<CommandEffect> = stream::iter(proposed).buffered(AT_ONCE).try_collect().await?;
+        effects.extend(outcomes);
+    }
+    Ok(effects)
+}
+
+/// Commits the command, if any, and then the labels. Unless this is the request's only command, a failure must not
+/// claim that nothing was changed.
+async fn propose(
+    call: &Call,
+    planned: &PlannedChange,
+    command: Option<&Command>,
+    labelled: bool,
+    is_only_command: bool,
+) -> Result<CommandEffect, CallError> {
+    let mut effect = CommandEffect::Unchanged;
+    let labels = planned.labels.clone().filter(|_| labelled).map(Command::from);
+    for (command, is_only_command) in
+        [(command.cloned(), is_only_command), (labels, is_only_command && command.is_none())]
+    {
+        let Some(command) = command else { continue };
+        let outcome = call.propose(command).await.map_err(|error| {
+            call.note_object(planned.kind.as_str(), &planned.name);
+            if is_only_command { error } else { error.after_partial_commit() }
+        })?;
+        effect = whole(effect, outcome != CommandEffect::Unchanged);
+    }
+    Ok(effect)
+}
+
+fn brief_change(planned: PlannedChange, effect: &CommandEffect) -> v1::ResourceChange {
+    let action = if *effect == CommandEffect::Unchanged {
+        v1::ChangeAction::Unchanged
+    } else if planned.is_new {
+        v1::ChangeAction::Created
+    } else {
+        v1::ChangeAction::Changed
+    };
+    v1::ResourceChange {
+        kind: v1::ResourceKind::from(planned.kind).into(),
+        name: planned.name,
+        action: action.into(),
+        secret_changed: planned.secret == SuppliedSecret::Another,
+        ..Default::default()
+    }
+}
+
+fn full_change(
+    planned: PlannedChange,
+    effect: &CommandEffect,
+    before: &State,
+    after: &State,
+    now: Time,
+) -> Result<v1::ResourceChange, CallError> {
+    let (kind, name) = (planned.kind, planned.name.as_str());
+    let after_state = after;
+    let [before, after] = [before, after].map(|state| kind.get(state, name, now));
+    let next = planned.timing.as_ref().map(|timing| schedule::next_fire_times(after_state, timing, now));
+    let next = next.unwrap_or_default().into_iter().map(|fire| with_jitter(fire, planned.delay)).collect();
+    Ok(v1::ResourceChange { before: before?, after: after?, next, ..brief_change(planned, effect) })
+}
+
+/// Adds the schedule's jitter.
+fn with_jitter(fire: v1::FireTime, delay: Span) -> v1::FireTime {
+    if delay == Span(0) {
+        return fire;
+    }
+    let notes = [fire.note, format!("its jitter is {delay}")];
+    let note = notes.iter().filter(|note| !note.is_empty()).cloned().collect::<Vec<_>>().join("; ");
+    v1::FireTime { at_ms: Time(fire.at_ms).plus(delay).0, note, ..fire }
+}

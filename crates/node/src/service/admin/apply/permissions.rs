@@ -1,0 +1,149 @@
+//! Permission checks beyond the role. The token's scope must cover the resources, and a caller who may not read secrets
+//! must not expose them through a consumer, credential or store.
+
+use model::{
+    State,
+    command::{Command, PutConsumer, PutCredential},
+    name::CredentialName,
+    outcome::CommandEffect,
+    refusal::Code,
+};
+
+use super::{DryRun, PlannedChange};
+use crate::{auth::permission::Action, error::CallError, service::call::Call};
+
+pub fn check(
+    call: &Call,
+    before: &State,
+    planned: &[(PlannedChange, Command)],
+    simulation: &DryRun,
+) -> Result<(), CallError> {
+    let may_read = Action::ReadSecret.roles().contains(&call.caller.role);
+    let changed =
+        planned.iter().zip(simulation.wholes()).filter(|(_, outcome)| *outcome != CommandEffect::Unchanged);
+    for ((change, command), _) in changed {
+        let note_object = || call.note_object(change.kind.as_str(), &change.name);
+        // A resource may belong to another resource that the same request declares.
+        for state in [before, &*simulation.after] {
+            call.check_token_scope(state, command).inspect_err(|_| note_object())?;
+        }
+        if let Command::PutCredential(put) = command
+            && let Some(reason) = takes_login(call, before, change.logged_in.as_deref(), put)
+        {
+            note_object();
+            return Err(CallError::refused(Code::PermissionDenied, reason));
+        }
+        if !may_read && let Some(reason) = why_it_shares_secrets(before, command) {
+            note_object();
+            let message = format!("{reason}: an admin has to declare it");
+            return Err(CallError::refused(Code::PermissionDenied, message));
+        }
+    }
+    if !may_read && let Some(reason) = selects_more(before, &simulation.after) {
+        let message = format!("{reason}: an admin has to declare it");
+        return Err(CallError::refused(Code::PermissionDenied, message));
+    }
+    Ok(())
+}
+
+/// Refuses to let a limited token take over a login that no credential owns yet, because it may belong to another team.
+fn takes_login(call: &Call, before: &State, logged_in: Option<&str>, put: &PutCredential) -> Option<String> {
+    let token = before.tokens().get(&call.caller.token)?;
+    let old = before.credentials().get(&put.name).filter(|old| old.target == put.target);
+    let is_owned = |user: &str| {
+        logged_in == Some(user) || old.is_some_and(|old| old.strategy.usernames().contains(&user))
+    };
+    let user = put.strategy.usernames().into_iter().find(|user| !is_owned(user))?;
+    (!before.reaches_target(token, &put.target)).then(|| {
+        format!(
+            "token `{}` is limited, and `{user}` at target `{}` may belong to someone else: provide its password as `adoptPassword`, \
+             or let an unlimited operator declare it",
+            token.name, put.target
+        )
+    })
+}
+
+/// Detects a consumer whose label selector would give it access to an additional credential.
+fn selects_more(before: &State, after: &State) -> Option<String> {
+    let by_label = after.consumers().values().filter(|row| !row.by_label.labels.is_empty());
+    by_label.filter(|row| is_in_use(before, &row.name)).find_map(|row| {
+        let old = &before.consumers().get(&row.name)?.subscription;
+        let is_new = |name: &&CredentialName| {
+            let existing = before.credentials().get(*name);
+            existing.is_some_and(|existing| !old.covers_credential(name, &existing.target))
+        };
+        let credential = row.subscription.credentials.iter().find(is_new)?;
+        Some(format!("consumer `{}` would read credential `{credential}` by its labels", row.name))
+    })
+}
+
+/// Returns the reason if the command would expose existing secrets or logins to more readers.
+fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
+    if let Command::PutLeaseTemplate(put) = command {
+        return Some(format!("template `{}` issues logins at target `{}`", put.name, put.target));
+    }
+    if let Command::PutPolicy(put) = command {
+        return Some(format!("policy `{}` controls what other users may do", put.name));
+    }
+    if let Command::PutSignIn(put) = command {
+        return Some(format!("sign-in `{}` assigns roles to users", put.name));
+    }
+    if let Command::PutIdentity(put) = command {
+        if before.identities().get(&put.name).is_some_and(|old| put.has_more_task_authors_than(old)) {
+            return Some(format!("more authors could declare the tasks of identity `{}`", put.name));
+        }
+        let old = before.identities().get(&put.name).map(|row| (&row.authentication, &row.keys_from));
+        let changes_authentication =
+            put.authentication.is_some() && old != Some((&put.authentication, &put.keys_from));
+        return changes_authentication
+            .then(|| format!("other tokens could obtain leases for identity `{}`", put.name));
+    }
+    if let Command::PutConsumer(put) = command {
+        if put.gate && !before.consumers().get(&put.name).is_some_and(|old| old.gate) {
+            return Some(format!("as a gate, consumer `{}` would act on behalf of workloads", put.name));
+        }
+        return widens_consumer(before, put);
+    }
+    if let Command::PutCredential(put) = command {
+        return moves_credential(before, put);
+    }
+    None
+}
+
+/// Detects a consumer that has a valid token and would be able to read more secrets.
+fn widens_consumer(before: &State, put: &PutConsumer) -> Option<String> {
+    let row = before.consumers().get(&put.name)?;
+    let (old, new) = (&row.subscription, &put.subscription);
+    let loses_restriction = (row.listen_only && !put.listen_only)
+        || (!row.environment.is_empty() && row.environment != put.environment);
+    let target_of = |name| before.credentials().get(name).map(|row| &row.target);
+    let is_new = |name| !target_of(name).is_some_and(|target| old.covers_credential(name, target));
+    let covers_more = !old.all
+        && (new.all
+            || new.credentials.iter().any(is_new)
+            || new.targets.iter().any(|target| !old.targets.contains(target)));
+    ((covers_more || loses_restriction) && is_in_use(before, &put.name))
+        .then(|| format!("consumer `{}` would read more secrets", put.name))
+}
+
+/// Detects a credential that would reach additional consumers or stores.
+fn moves_credential(before: &State, put: &PutCredential) -> Option<String> {
+    let old = before.credentials().get(&put.name);
+    if put.access_for.as_ref() != old.and_then(|old| old.access_for.as_ref()) {
+        return Some(format!("`accessFor` of credential `{}` decides how Revolve logs in", put.name));
+    }
+    let old = old?;
+    if put.stores.iter().any(|placement| !old.stores.contains(placement)) {
+        return Some(format!("credential `{}` would be written to another store location", put.name));
+    }
+    let reader = before.consumers().values().find(|consumer| {
+        let covers = |target| consumer.subscription.covers_credential(&put.name, target);
+        covers(&put.target) && !covers(&old.target) && is_in_use(before, &consumer.name)
+    })?;
+    Some(format!("consumer `{}` would read credential `{}`", reader.name, put.name))
+}
+
+fn is_in_use(state: &State, consumer: &model::name::ConsumerName) -> bool {
+    let is_for_consumer = |token: &model::access::token::Token| token.consumer.as_ref() == Some(consumer);
+    state.tokens().values().any(|token| is_for_consumer(token) && token.is_live(state.now()))
+}

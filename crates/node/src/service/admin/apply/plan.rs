@@ -1,0 +1,439 @@
+//! Turns a request into commands, with its secrets sealed.
+
+use std::{collections::BTreeMap, mem};
+
+use api::{FieldError, resource::Kind, v1};
+use model::{
+    State, caps,
+    command::{
+        Adopt, Command, PutConsumer, PutCredential, PutFreeze, PutIdentity, PutLeaseTemplate,
+        PutNotification, PutPolicy, PutSignIn, PutStore, PutTarget, SetLabels,
+    },
+    name::{CredentialName, StoreName, TargetName},
+    resource::{credential::System, target::Target},
+    sealed::{Ciphertext, Place, associated},
+    time::Span,
+    timing::{Timing, jitter},
+};
+use policy::Policies;
+use provider_sdk::{Material, Origin, notify, store, target};
+use secrecy::{ExposeSecret as _, SecretString};
+use workers::channel::webhook::SigningKey;
+
+use crate::{
+    auth::declaration, error::CallError, pace::Pace, reconcile::consumer_address, service::call::Call,
+};
+
+/// The store that holds every credential.
+const BUILTIN: &str = "builtin";
+
+/// A planned command's metadata, from which the response is built.
+pub struct PlannedChange {
+    /// The resource's position in the request, for refusals.
+    pub place: String,
+    pub kind: Kind,
+    pub name: String,
+    pub labels: Option<SetLabels>,
+    pub(super) is_new: bool,
+    pub timing: Option<Timing>,
+    /// The jitter of a schedule.
+    pub(super) delay: Span,
+    pub secret: SuppliedSecret,
+    /// The user that logged in successfully with the adopted password.
+    pub(super) logged_in: Option<String>,
+}
+
+/// The secret that came with a declaration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SuppliedSecret {
+    Nothing,
+    /// Matches the stored secret, so the caller may change where it is sent.
+    Known,
+    Another,
+}
+
+struct Parser<'a> {
+    call: &'a Call,
+    state: &'a State,
+    /// The targets in the request, which credentials in the same request may refer to.
+    targets: BTreeMap<TargetName, Target>,
+    store_kinds: BTreeMap<StoreName, String>,
+    /// The credentials in the request and their newly adopted values, which webhooks in the same request may sign with.
+    credentials: BTreeMap<CredentialName, (TargetName, SecretString)>,
+}
+
+/// Returns the commands in the order in which they must be proposed.
+pub(super) async fn plan(
+    call: &Call,
+    state: &State,
+    resources: Vec<v1::Resource>,
+) -> Result<Vec<(PlannedChange, Command)>, CallError> {
+    if resources.len() > caps::RESOURCES {
+        let problem =
+            format!("has {} entries; the maximum is {} per request", resources.len(), caps::RESOURCES);
+        return Err(FieldError::new("resources", problem).into());
+    }
+    let mut ordered = BTreeMap::new();
+    for (index, resource) in resources.into_iter().enumerate() {
+        let place = format!("resources[{index}]");
+        let Some((kind, name)) = resource.key() else {
+            return Err(FieldError::new(place, "has no kind").into());
+        };
+        let key = (kind, name.to_owned());
+        if ordered.insert(key, (place, resource)).is_some() {
+            return Err(
+                FieldError::new(format!("resources[{index}]"), "is declared twice in this request").into()
+            );
+        }
+    }
+    let mut parser = Parser {
+        call,
+        state,
+        targets: BTreeMap::new(),
+        store_kinds: BTreeMap::new(),
+        credentials: BTreeMap::new(),
+    };
+    let mut planned = Vec::with_capacity(ordered.len());
+    let mut pace = Pace::new();
+    for ((kind, name), (place, resource)) in ordered {
+        call.note_object(kind.as_str(), &name);
+        let place = format!("{place} ({kind} `{name}`)");
+        let labels = labels(state, kind, &name, &resource);
+        let parsed = parser.read(resource).map_err(|error| at_place(error, &place));
+        let (command, timing, secret) = parsed?;
+        let delay = if let Command::PutSchedule(put) = &command {
+            jitter(put.name.as_str(), put.jitter)
+        } else {
+            Span(0)
+        };
+        let is_new = !kind.contains(state, &name)?;
+        let change =
+            PlannedChange { place, kind, name, labels, is_new, timing, delay, secret, logged_in: None };
+        planned.push((change, command));
+        pace.part_done().await;
+    }
+    Ok(planned)
+}
+
+/// Returns the command that sets a resource's labels, or `None` if it has none before and after.
+fn labels(state: &State, kind: Kind, name: &str, declared: &v1::Resource) -> Option<SetLabels> {
+    let resource = format!("{kind}/{name}");
+    let has_any = !declared.labels.is_empty() || !state.labels_of(&resource).is_empty();
+    has_any.then(|| SetLabels { resource, labels: declared.labels.clone() })
+}
+
+/// Adds the position in the request to a refusal.
+pub(super) fn at_place(error: CallError, position: &str) -> CallError {
+    if let CallError::Refused(refusal) = error {
+        CallError::refused(refusal.code, format!("{position}: {}", refusal.message))
+    } else {
+        error
+    }
+}
+
+type ParsedResource = (Command, Option<Timing>, SuppliedSecret);
+
+impl Parser<'_> {
+    fn read(&mut self, resource: v1::Resource) -> Result<ParsedResource, CallError> {
+        use v1::resource::Kind as Wire;
+        match resource.kind.ok_or_else(|| FieldError::missing("kind"))? {
+            Wire::Identity(wire) => self.identity(wire),
+            Wire::Target(wire) => self.target(wire),
+            Wire::Store(wire) => self.store(wire),
+            Wire::Credential(wire) => self.credential(wire),
+            Wire::Consumer(wire) => self.consumer(wire),
+            Wire::Notification(wire) => self.notification(wire),
+            Wire::LeaseTemplate(wire) => self.template(wire),
+            Wire::Policy(wire) => self.policy(wire),
+            Wire::SignIn(wire) => self.sign_in(wire),
+            Wire::Freeze(wire) => Ok((PutFreeze::try_from(wire)?.into(), None, SuppliedSecret::Nothing)),
+            Wire::Schedule(wire) => {
+                let floor = self.call.context.limits.period_floor;
+                let old = wire.name.parse().ok().and_then(|name| self.state.schedules().get(&name));
+                let put = api::document::schedule::declared(&wire, old, floor, self.call.now())?;
+                let timing = put.timing.clone();
+                Ok((put.into(), Some(timing), SuppliedSecret::Nothing))
+            }
+        }
+    }
+
+    /// Refuses an issuer that could never be queried, and keys that could never be read.
+    fn identity(&self, wire: v1::Identity) -> Result<ParsedResource, CallError> {
+        let put = PutIdentity::try_from(wire)?;
+        declaration::check(&put, &self.call.context.limits.reach)
+            .map_err(|error| error.within("authentication"))?;
+        Ok((put.into(), None, SuppliedSecret::Nothing))
+    }
+
+    fn check_issuer(&self, issuer: &str, keys: &str) -> Result<(), FieldError> {
+        declaration::check_issuer(issuer, keys, &self.call.context.limits.reach)
+    }
+
+    fn sign_in(&self, mut wire: v1::SignIn) -> Result<ParsedResource, CallError> {
+        let secret = SecretString::from(mem::take(&mut wire.client_secret));
+        let mut put = PutSignIn::try_from(wire)?;
+        self.check_issuer(&put.issuer, &put.keys)?;
+        let associated_data = Place::SignIn(put.name.clone()).associated();
+        let (sealed, supplied) =
+            self.seal_if_changed(&secret, put.kept_secret(self.state), &associated_data)?;
+        put.client_secret = sealed;
+        Ok((put.into(), None, supplied))
+    }
+
+    /// An unparsable policy would forbid everything.
+    fn policy(&self, wire: v1::Policy) -> Result<ParsedResource, CallError> {
+        let put = PutPolicy::try_from(wire)?;
+        if !put.text.trim().is_empty() && put.text.len() <= caps::POLICY_BYTES {
+            let policies = Policies::read_declared([(put.name.as_str(), put.text.as_str())])
+                .map_err(|error| FieldError::new("policy", error))?;
+            if policies.level() > self.state.level().max(Command::from(put.clone()).level()) {
+                let problem =
+                    "groups, addresses and gates are not supported until all nodes run the new version";
+                return Err(FieldError::new("policy", problem).into());
+            }
+        }
+        Ok((put.into(), None, SuppliedSecret::Nothing))
+    }
+
+    fn target(&mut self, mut wire: v1::Target) -> Result<ParsedResource, CallError> {
+        let access = opening(&mut wire)?;
+        let mut put = PutTarget::try_from(wire)?;
+        let kind = target::kind(&put.provider).map_err(|error| FieldError::new("provider", error))?;
+        kind.check(&put).map_err(|error| FieldError::new("params", error))?;
+        put.set_profile(kind.profile());
+        let names = access.iter().map(|(name, _)| name);
+        kind.description().check_access(names).map_err(|error| FieldError::new("access", error))?;
+        self.targets.insert(put.name.clone(), put.clone());
+        let stored = self.state.targets().get(&put.name).and_then(|row| row.admin.as_ref());
+        let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
+        let (sealed, supplied) = self.seal_if_changed(&text, stored, &associated::target(&put.name))?;
+        put.admin = sealed;
+        Ok((put.into(), None, supplied))
+    }
+
+    fn store(&mut self, mut wire: v1::Store) -> Result<ParsedResource, CallError> {
+        let access = as_json(&mem::take(&mut wire.access));
+        let mut put = PutStore::try_from(wire)?;
+        self.store_kinds.insert(put.name.clone(), put.kind.clone());
+        let kind = store::kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
+        kind.check(&put).map_err(|error| FieldError::new("params", error))?;
+        if !access.expose_secret().is_empty() {
+            kind.check_access(&access).map_err(|error| FieldError::new("access", error))?;
+        }
+        let stored = self.state.stores().get(&put.name).and_then(|row| row.access.as_ref());
+        let (sealed, supplied) = self.seal_if_changed(&access, stored, &associated::store(&put.name))?;
+        put.access = sealed;
+        Ok((put.into(), None, supplied))
+    }
+
+    fn notification(&self, mut wire: v1::Notification) -> Result<ParsedResource, CallError> {
+        let access = mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into()));
+        let access = Material::new(access);
+        let mut put = PutNotification::try_from(wire)?;
+        let kind = notify::kind(&put.kind).map_err(|error| FieldError::new("kind", error))?;
+        kind.check(&put.params).map_err(|error| FieldError::new("params", error))?;
+        let old = self.state.notifications().get(&put.name);
+        let stored = old.and_then(|row| row.access.as_ref());
+        if stored.is_none() || !access.is_empty() {
+            notify::check_access(kind, &access).map_err(|error| FieldError::new("access", error))?;
+        }
+        let text = if access.is_empty() { SecretString::default() } else { access.to_text() };
+        let (sealed, supplied) = self.seal_if_changed(&text, stored, &associated::notification(&put.name))?;
+        put.access = sealed;
+        Ok((put.into(), None, supplied))
+    }
+
+    /// A template's role must pass the same checks as a break-glass role.
+    fn template(&self, wire: v1::LeaseTemplate) -> Result<ParsedResource, CallError> {
+        let put = PutLeaseTemplate::try_from(wire)?;
+        if let Some(target) = self.target_named(&put.target)
+            && let Ok(kind) = target::kind(&target.provider)
+        {
+            let with_role = Target { break_glass_roles: vec![put.role.clone()], ..target.clone() };
+            kind.check(&with_role).map_err(|error| FieldError::new("role", error))?;
+        }
+        Ok((put.into(), None, SuppliedSecret::Nothing))
+    }
+
+    fn credential(&mut self, mut wire: v1::Credential) -> Result<ParsedResource, CallError> {
+        let password = SecretString::from(mem::take(&mut wire.adopt_password));
+        // Every credential is in this store, so naming it adds nothing.
+        wire.stores.retain(|placement| {
+            placement.store != BUILTIN || !placement.path.is_empty() || self.has_store(BUILTIN)
+        });
+        let mut put = PutCredential::try_from(wire)?;
+        if let Some(target) = self.target_named(&put.target)
+            && let Ok(kind) = target::kind(&target.provider)
+        {
+            kind.supports(target, &put.strategy).map_err(|error| FieldError::new("strategy", error))?;
+            if let Some(address) = &put.address {
+                let consumer_target = consumer_address::apply(target, Some(address))?;
+                let field = if address.host.is_empty() { "database" } else { "consumerHost" };
+                kind.check(&consumer_target).map_err(|error| FieldError::new(field, error))?;
+            }
+            if put.controls.as_ref().is_some_and(|it| it.is_watched()) && !kind.shows_sessions() {
+                let problem = format!(
+                    "a `{}` target reports no sessions or rights: describe the control in `unverified`",
+                    target.provider
+                );
+                return Err(FieldError::new("compensatingControls", problem).into());
+            }
+        }
+        for placement in &put.stores {
+            let row = self.state.stores().get(&placement.store);
+            if let Some(kind) = row.and_then(|row| store::kind(&row.kind).ok()) {
+                kind.check_path(placement.secret()).map_err(|error| FieldError::new("stores", error))?;
+            }
+        }
+        put.adopt = self.adopt(&put, &password)?;
+        self.check_own_login(&put)?;
+        let is_new = put.adopt.is_some();
+        let value = if is_new { password } else { SecretString::default() };
+        self.credentials.insert(put.name.clone(), (put.target.clone(), value));
+        Ok((put.into(), None, if is_new { SuppliedSecret::Another } else { SuppliedSecret::Nothing }))
+    }
+
+    /// Refuses an `accessFor` that would lock Revolve out.
+    fn check_own_login(&self, put: &PutCredential) -> Result<(), FieldError> {
+        let Some(access) = &put.access_for else { return Ok(()) };
+        let description = match &access.system {
+            System::Target(name) => {
+                self.target_named(name).and_then(|it| Some(target::kind(&it.provider).ok()?.description()))
+            }
+            System::Store(name) => {
+                let kind = self.store_kinds.get(name).or_else(|| Some(&self.state.stores().get(name)?.kind));
+                kind.and_then(|kind| Some(store::kind(kind).ok()?.description()))
+            }
+        };
+        let Some(description) = description else { return Ok(()) };
+        let fields: Vec<_> = description.access.iter().map(|param| param.name).collect();
+        if !description.is_open && !fields.contains(&access.field.as_str()) {
+            let problem = format!("name an access field after `#`, one of: {}", fields.join(", "));
+            return Err(FieldError::new("accessFor", problem));
+        }
+        let Some(target) = self.target_named(&put.target).filter(|it| access.is_target(&it.name)) else {
+            return Ok(());
+        };
+        let has_value = put.adopt.is_some()
+            || self.state.credentials().get(&put.name).is_some_and(|it| it.current.is_some());
+        target::check_own_login(target, &put.strategy, has_value)
+            .map_err(|error| FieldError::new("accessFor", error))
+    }
+
+    fn consumer(&self, wire: v1::Consumer) -> Result<ParsedResource, CallError> {
+        let put = PutConsumer::try_from(wire)?;
+        if let Some(webhook) = put.channel.webhook() {
+            let reach = &self.call.context.limits.reach;
+            reach.check_url(&webhook.url).map_err(|error| FieldError::new("webhook.url", error))?;
+        }
+        if let Some(name) = put.channel.signing_credential() {
+            self.check_signing(name)?;
+        }
+        Ok((put.into(), None, SuppliedSecret::Nothing))
+    }
+
+    /// Refuses a credential whose current or next value cannot sign webhooks.
+    fn check_signing(&self, name: &CredentialName) -> Result<(), FieldError> {
+        const FIELD: &str = "webhook.signWith";
+        let in_request = self.credentials.get(name);
+        let declared = self.state.credentials().get(name);
+        let Some(target) = in_request.map(|(target, _)| target).or(declared.map(|row| &row.target)) else {
+            // The model reports a missing credential.
+            return Ok(());
+        };
+        let cannot_sign =
+            |error| FieldError::new(FIELD, format!("the value of credential `{name}` cannot sign: {error}"));
+        if let Some((_, value)) = in_request.filter(|(_, value)| !value.expose_secret().is_empty()) {
+            SigningKey::read(value.expose_secret()).map_err(cannot_sign)?;
+        }
+        let current = declared.and_then(|row| self.state.versions().get(&(name.clone(), row.current?)));
+        let sealed = current.and_then(|version| Some((version.sealed.as_ref()?, version.number)));
+        if let Some((sealed, number)) = sealed {
+            let associated_data = associated::version(name, number);
+            // If this node cannot unseal the value, another node may be able to.
+            if let Ok(opened) = self.call.context.keys.open(self.state, sealed, &associated_data) {
+                SigningKey::of(&Material::from_text(opened)).map_err(cannot_sign)?;
+            }
+        }
+        let Some(target) = self.target_named(target) else { return Ok(()) };
+        let generates = target::kind(&target.provider)
+            .is_ok_and(|it| it.capabilities(target).origin == Origin::Generated);
+        if generates && !SigningKey::fits(&target.secrets) {
+            let problem = format!(
+                "target `{}` generates values that cannot sign: use 32 to 84 alphanumeric characters, in multiples of four \
+                 (`secrets.length`)",
+                target.name
+            );
+            return Err(FieldError::new(FIELD, problem));
+        }
+        Ok(())
+    }
+
+    /// Seals the password in use for a new credential. For an existing credential the password may have been rotated
+    /// since, so it is ignored and the same file can be applied again.
+    fn adopt(&self, put: &PutCredential, password: &SecretString) -> Result<Option<Adopt>, CallError> {
+        if password.expose_secret().is_empty() || self.state.credentials().contains(&put.name) {
+            return Ok(None);
+        }
+        let version = self.state.next_version(&put.name);
+        let associated_data = associated::version(&put.name, version);
+        let sealed = self.call.context.keys.seal(self.state, password, &associated_data)?;
+        Ok(Some(Adopt { username: put.strategy.successor_of(None).to_owned(), version, sealed }))
+    }
+
+    fn has_store(&self, name: &str) -> bool {
+        name.parse().is_ok_and(|name| self.state.stores().contains(&name))
+    }
+
+    fn target_named(&self, name: &TargetName) -> Option<&Target> {
+        self.targets.get(name).or_else(|| self.state.targets().get(name))
+    }
+
+    /// Returns no ciphertext if the secret is empty or equals the stored one, because resealing it would look like a
+    /// change.
+    fn seal_if_changed(
+        &self,
+        supplied: &SecretString,
+        stored: Option<&Ciphertext>,
+        associated_data: &[u8],
+    ) -> Result<(Option<Ciphertext>, SuppliedSecret), CallError> {
+        if supplied.expose_secret().is_empty() {
+            return Ok((None, SuppliedSecret::Nothing));
+        }
+        let keys = &self.call.context.keys;
+        let same = |stored: &Ciphertext| {
+            keys.open(self.state, stored, associated_data).is_ok_and(|stored| {
+                let (stored, supplied) =
+                    (stored.expose_secret().as_bytes(), supplied.expose_secret().as_bytes());
+                aws_lc_rs::constant_time::verify_slices_are_equal(stored, supplied).is_ok()
+            })
+        };
+        if stored.is_some_and(same) {
+            return Ok((None, SuppliedSecret::Known));
+        }
+        Ok((Some(keys.seal(self.state, supplied, associated_data)?), SuppliedSecret::Another))
+    }
+}
+
+/// Takes the target's admin secrets out of the request.
+fn opening(wire: &mut v1::Target) -> Result<Material, CallError> {
+    let password = SecretString::from(mem::take(&mut wire.admin_password));
+    let access = mem::take(&mut wire.access).into_iter().map(|(name, secret)| (name, secret.into()));
+    match (Material::new(access), password) {
+        (access, password) if password.expose_secret().is_empty() => Ok(access),
+        (access, password) if access.is_empty() => Ok(password.into()),
+        _ => {
+            let problem =
+                "is short for `access: {password: …}`: put the password there, with the other secrets";
+            Err(FieldError::new("adminPassword", problem).into())
+        }
+    }
+}
+
+/// Returns an empty string if `access` is empty.
+fn as_json(access: &BTreeMap<String, String>) -> SecretString {
+    if access.is_empty() {
+        return SecretString::default();
+    }
+    serde_json::to_string(access).expect("a string map serializes to JSON").into()
+}

@@ -1,0 +1,229 @@
+//! Preflight checks: finds what would block rotations and grants at a target.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api::{FieldError, resource::Kind, v1};
+use futures::{StreamExt as _, stream};
+use model::{
+    State,
+    command::{CheckedLogin, CheckedStores, RecordLoginChecks},
+    level::Level,
+    name::{CredentialName, TemplateName},
+    process::attempt::Liveness,
+    refusal::Code,
+};
+use provider_sdk::{Fault, IssueSeverity, Place, PreflightIssue};
+use tokio::time::Instant;
+use workers::{
+    steps::{RepairMode, StoreLook},
+    task::Check,
+};
+
+use super::resource;
+use crate::{
+    error::CallError,
+    reconcile::{access, task},
+    service::{
+        call::Call,
+        watch::{self, Depth},
+    },
+};
+
+/// Time limit for one target.
+const TIMEOUT: Duration = Duration::from_secs(9);
+/// The maximum number of templates that are checked at a target concurrently.
+const TEMPLATES_AT_ONCE: usize = 4;
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
+pub async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::CheckResponse, CallError> {
+    let kind = Kind::named(request.kind)?;
+    let name = request.name.as_str();
+    call.note_object(kind.as_str(), name);
+    let (state, keys) = (call.current_state().await?, &*call.context.keys);
+    let target_check = match kind {
+        Kind::Target => {
+            let name = api::parse("name", name)?;
+            state.targets().get(&name).ok_or_else(|| resource::unknown(kind, name.as_str()))?;
+            task::check(&state, keys, &name, None)
+        }
+        Kind::Credential => {
+            let name = api::parse("name", name)?;
+            let row = state.credentials().get(&name);
+            let row = row.ok_or_else(|| resource::unknown(kind, name.as_str()))?;
+            task::check(&state, keys, &row.target, Some(row))
+        }
+        _ => {
+            return Err(FieldError::new("kind", "only targets and credentials are checked").into());
+        }
+    };
+    let target_check = target_check.map_err(|error| CallError::Keys(error.to_string()))?;
+    let tools = || Arc::clone(&call.context.tools);
+    let places = async {
+        // Ignore errors here: the preflight check reports any problem with the target.
+        if kind != Kind::Target {
+            return Vec::new();
+        }
+        workers::list_places(target_check.clone(), tools(), TIMEOUT).await.unwrap_or_default()
+    };
+    let watch = async {
+        if kind == Kind::Target {
+            watch::look(&call.context, &target_check.target.name, Depth::Everything, TIMEOUT).await
+        } else {
+            Ok(())
+        }
+    };
+    let (places, watched, template_issues, checked, store_report) = tokio::join!(
+        places,
+        watch,
+        check_templates(call, &state, kind, &target_check),
+        workers::check(target_check.clone(), tools(), TIMEOUT),
+        look_at_stores(call, &state, kind, name)
+    );
+    let store_report = store_report?;
+    let mut obstacles: Vec<_> = match checked {
+        Ok(issues) => {
+            record_login_check(call, &state, kind, name, &issues, store_report.in_words()).await?;
+            let watch_notice = watched.err().map(|error| {
+                PreflightIssue::notice(format!("its sessions and rights are not watched: {error}"))
+            });
+            let template_issues = template_issues.into_iter().filter(|(_, it)| !issues.contains(it));
+            let template_issues = template_issues.map(|(name, it)| v1::Obstacle {
+                what: format!("template `{name}`: {}", it.message),
+                ..to_wire(&it)
+            });
+            issues.iter().chain(&watch_notice).map(to_wire).chain(template_issues).collect()
+        }
+        Err(fault) => vec![unreachable(&fault)],
+    };
+    let credential = name.parse().ok().filter(|_| kind == Kind::Credential);
+    if let Some(row) = credential.and_then(|name| state.credentials().get(&name)) {
+        obstacles.extend(access::shared_admin_obstacles(&state, keys, row).iter().map(to_wire));
+    }
+    obstacles.extend(store_report.wrong.iter().map(to_wire));
+    Ok(v1::CheckResponse { obstacles, places: places.iter().map(place).collect() })
+}
+
+/// Finds issues that prevent a target from granting leases their `may`, and roles that are too broad for autonomous
+/// identities.
+async fn check_templates(
+    call: &Call,
+    state: &State,
+    kind: Kind,
+    target_check: &Check,
+) -> Vec<(TemplateName, PreflightIssue)> {
+    let until = Instant::now() + TIMEOUT;
+    let templates = state
+        .templates()
+        .values()
+        .filter(|row| kind == Kind::Target && row.target == target_check.target.name);
+    let all = templates.map(|row| (row.name.clone(), task::template_access(state, row)));
+    let checks = all.filter(|(_, it)| it.may.is_some() || it.is_confined).map(|(name, it)| async move {
+        let remaining = until.saturating_duration_since(Instant::now());
+        let check = Check { template: Some(it), ..target_check.clone() };
+        let found = match remaining.is_zero() {
+            true => Err(Fault::unreachable("the check timed out")),
+            false => workers::check(check, Arc::clone(&call.context.tools), remaining).await,
+        };
+        let found =
+            found.unwrap_or_else(|it| vec![PreflightIssue::notice(format!("not checked: {}", it.message))]);
+        found.into_iter().map(|it| (name.clone(), it)).collect::<Vec<_>>()
+    });
+    let checks: Vec<_> = checks.collect();
+    stream::iter(checks).buffered(TEMPLATES_AT_ONCE).concat().await
+}
+
+/// Finds problems in a credential's stores.
+async fn look_at_stores(call: &Call, state: &State, kind: Kind, name: &str) -> Result<StoreLook, CallError> {
+    let row = name.parse().ok().and_then(|name| state.credentials().get(&name));
+    let Some(row) = row.filter(|row| kind == Kind::Credential && !row.stores.is_empty()) else {
+        return Ok(StoreLook::default());
+    };
+    let published = task::publication(state, &*call.context.keys, row);
+    let published = published.map_err(|error| CallError::Keys(error.to_string()))?;
+    let tools = Arc::clone(&call.context.tools);
+    Ok(workers::look_at_stores(published, tools, TIMEOUT, RepairMode::Never).await)
+}
+
+/// Lists the logins at a target, each with the credential that manages it.
+pub(super) async fn list_logins(
+    call: &Call,
+    request: v1::ListLoginsRequest,
+) -> Result<v1::ListLoginsResponse, CallError> {
+    call.note_object(Kind::Target.as_str(), &request.target);
+    let (state, keys) = (call.current_state().await?, &*call.context.keys);
+    let target = api::parse("target", &request.target)?;
+    state.targets().get(&target).ok_or_else(|| resource::unknown(Kind::Target, &request.target))?;
+    let target_check =
+        task::check(&state, keys, &target, None).map_err(|error| CallError::Keys(error.to_string()))?;
+    let found = workers::list_logins(target_check, Arc::clone(&call.context.tools), TIMEOUT).await;
+    let found = found.map_err(|fault| CallError::refused(Code::InvalidRequest, fault.message))?;
+    let managed: BTreeMap<&str, &CredentialName> = state
+        .credentials()
+        .values()
+        .filter(|credential| credential.target == target)
+        .flat_map(|credential| {
+            credential.strategy.usernames().into_iter().map(|user| (user, &credential.name))
+        })
+        .collect();
+    let credential = |login: &str| managed.get(login).map(ToString::to_string).unwrap_or_default();
+    let logins = found.into_iter().map(|name| v1::ExistingLogin { credential: credential(&name), name });
+    Ok(v1::ListLoginsResponse { logins: logins.collect() })
+}
+
+/// Records whether the current version logs in, and any problems in its stores, for `revolve status`.
+async fn record_login_check(
+    call: &Call,
+    state: &State,
+    kind: Kind,
+    name: &str,
+    issues: &[PreflightIssue],
+    store_problems: String,
+) -> Result<(), CallError> {
+    let credential = name.parse().ok().and_then(|name| state.credentials().get(&name));
+    let Some((credential, version)) = credential.and_then(|row| Some((row.name.clone(), row.current?)))
+    else {
+        return Ok(());
+    };
+    if kind != Kind::Credential || state.level() < Level::SECOND || state.is_observing() {
+        return Ok(());
+    }
+    let refused = issues.iter().find(|it| it.severity == IssueSeverity::LockedOut);
+    let found = if refused.is_some() { Liveness::Refused } else { Liveness::Live };
+    let previous = state.login_checks().get(&(credential.clone(), version));
+    let wrong = if state.level() < Level::THIRD { String::new() } else { store_problems };
+    let is_unchanged = match previous {
+        Some(last) => last.found == found && last.stores.is_empty() == wrong.is_empty(),
+        None => found == Liveness::Live && wrong.is_empty(),
+    };
+    if !is_unchanged {
+        let note = refused.map(|it| it.message.clone()).unwrap_or_default();
+        let stores = (!wrong.is_empty()).then(|| CheckedStores {
+            credential: credential.clone(),
+            version,
+            wrong,
+            mended: String::new(),
+        });
+        let login_checks = vec![CheckedLogin { credential, version, found, note }];
+        call.propose(RecordLoginChecks { login_checks, stores: stores.into_iter().collect() }).await?;
+    }
+    Ok(())
+}
+
+fn to_wire(issue: &PreflightIssue) -> v1::Obstacle {
+    let weight = match issue.severity {
+        IssueSeverity::Notice => "notice",
+        IssueSeverity::Missing => "missing",
+        IssueSeverity::Refused | IssueSeverity::LockedOut => "refused",
+    };
+    let mend = issue.fix.clone().unwrap_or_default();
+    v1::Obstacle { weight: weight.to_owned(), what: issue.message.clone(), mend }
+}
+
+fn place(place: &Place) -> v1::Place {
+    let hindrance = place.hindrance.clone().unwrap_or_default();
+    v1::Place { name: place.name.clone(), kind: place.kind.as_str().to_owned(), hindrance }
+}
+
+fn unreachable(fault: &Fault) -> v1::Obstacle {
+    v1::Obstacle { weight: "unanswered".to_owned(), what: fault.message.clone(), mend: String::new() }
+}

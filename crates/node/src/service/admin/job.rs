@@ -1,0 +1,88 @@
+//! Calls with which a consumer registers a running job, so that rotations wait for it.
+
+use std::ops::Bound;
+
+use api::{document::consumer_job, v1};
+use model::{
+    command::{EndJob, RenewJob, StartJob},
+    name::{ConsumerName, CredentialName, JobName},
+    refusal::Code,
+    time::Span,
+};
+
+use super::page;
+use crate::{error::CallError, service::call::Call};
+
+pub async fn start(call: &Call, request: v1::StartJobRequest) -> Result<v1::StartJobResponse, CallError> {
+    let (credential, name) = named(call, &request.credential, &request.name)?;
+    let command = StartJob {
+        credential: credential.clone(),
+        name: name.clone(),
+        consumer: own_consumer(call)?,
+        version: Some(request.version).filter(|number| *number > 0),
+        ttl: Span(request.ttl_ms),
+    };
+    call.propose(command).await?;
+    Ok(v1::StartJobResponse { job: Some(committed(call, credential, &name)?) })
+}
+
+pub(super) async fn renew(
+    call: &Call,
+    request: v1::RenewJobRequest,
+) -> Result<v1::RenewJobResponse, CallError> {
+    let (credential, name) = named(call, &request.credential, &request.name)?;
+    let consumer = own_consumer(call)?;
+    call.propose(RenewJob { credential: credential.clone(), name: name.clone(), consumer }).await?;
+    Ok(v1::RenewJobResponse { job: Some(committed(call, credential, &name)?) })
+}
+
+pub(super) async fn end(call: &Call, request: v1::EndJobRequest) -> Result<v1::EndJobResponse, CallError> {
+    let (credential, name) = named(call, &request.credential, &request.name)?;
+    let consumer = call.caller.consumer.clone();
+    call.propose(EndJob { credential, name, consumer, reason: request.reason }).await?;
+    Ok(v1::EndJobResponse {})
+}
+
+/// A consumer sees only its own jobs.
+pub(super) async fn list(
+    call: &Call,
+    request: v1::ListJobsRequest,
+) -> Result<v1::ListJobsResponse, CallError> {
+    let credential: Option<CredentialName> = match request.credential.as_str() {
+        "" => None,
+        name => Some(api::parse("credential", name)?),
+    };
+    let after = match request.page_token.as_str() {
+        "" => Bound::Unbounded,
+        token => {
+            let (credential, name) = token.split_once('/').unwrap_or_default();
+            Bound::Excluded((api::parse::<CredentialName>("page_token", credential)?, name.to_owned()))
+        }
+    };
+    let state = call.current_state().await?;
+    let rows = state.consumer_jobs().range((after, Bound::Unbounded)).map(|(_, row)| row);
+    let rows = rows
+        .filter(|row| credential.as_ref().is_none_or(|name| *name == row.credential))
+        .filter(|row| call.caller.consumer.as_ref().is_none_or(|own| *own == row.consumer))
+        .map(|row| (format!("{}/{}", row.credential, row.name), consumer_job::to_wire(&state, row)));
+    let page = page::rows(rows, request.limit);
+    Ok(v1::ListJobsResponse { jobs: page.rows, next_page_token: page.next })
+}
+
+fn named(call: &Call, credential: &str, name: &str) -> Result<(CredentialName, JobName), CallError> {
+    call.note_object("job", &format!("{credential}/{name}"));
+    Ok((api::parse("credential", credential)?, api::parse("name", name)?))
+}
+
+fn own_consumer(call: &Call) -> Result<ConsumerName, CallError> {
+    let not_a_consumer =
+        || CallError::refused(Code::PermissionDenied, "the token does not belong to a consumer");
+    call.caller.consumer.clone().ok_or_else(not_a_consumer)
+}
+
+fn committed(call: &Call, credential: CredentialName, name: &JobName) -> Result<v1::ConsumerJob, CallError> {
+    let state = call.local_state();
+    let row = state.consumer_jobs().get(&(credential, name.to_string()));
+    let ended = || CallError::refused(Code::UnknownJob, format!("job `{name}` has already ended"));
+    row.map(|row| consumer_job::to_wire(&state, row)).ok_or_else(ended)
+}

@@ -1,0 +1,128 @@
+//! Reports the status of the cluster's keys, and rotates them.
+
+use std::collections::BTreeSet;
+
+use api::v1;
+use model::{
+    State, caps,
+    cluster::key::{RootKey, RootKeyId, RootKeyState},
+    command::{FinishRootKey, RotateSigningKey},
+    name::NodeId,
+    refusal::Code,
+};
+
+use crate::{error::CallError, service::call::Call};
+
+pub async fn status(call: &Call, _: v1::GetKeyStatusRequest) -> Result<v1::GetKeyStatusResponse, CallError> {
+    let state = call.current_state().await?;
+    let data_keys = state.data_keys().values().map(|row| v1::DataKey {
+        id: row.id,
+        state: row.state.as_str().to_owned(),
+        values: state.sealed_under(row.id),
+        root_key: row.root.map(|root| root.to_string()).unwrap_or_default(),
+        created_ms: row.created.0,
+        since_ms: row.since.0,
+    });
+    // The state of an older cluster does not record which root key is active.
+    let wrapping = call.context.keys.active_root_key(&state).ok();
+    let effective_state = |row: &RootKey| {
+        let wraps = row.state == RootKeyState::Held && wrapping == Some(row.id);
+        if wraps { RootKeyState::Active } else { row.state }
+    };
+    let members = members(call);
+    let root_keys = state.root_keys().values().map(|row| v1::RootKey {
+        id: row.id.to_string(),
+        state: effective_state(row).as_str().to_owned(),
+        holders: row.holders.intersection(&members).map(|node| node.0).collect(),
+        since_ms: row.since.0,
+    });
+    Ok(v1::GetKeyStatusResponse {
+        data_keys: data_keys.collect(),
+        root_keys: root_keys.collect(),
+        nodes: members.iter().map(|node| node.0).collect(),
+        outdated_clients: state.outdated_clients(call.now()).iter().map(ToString::to_string).collect(),
+    })
+}
+
+/// The old key still unseals existing secrets. The leader reseals them, and then destroys the old key.
+pub(super) async fn rotate_data(
+    call: &Call,
+    request: v1::RotateDataKeyRequest,
+) -> Result<v1::RotateDataKeyResponse, CallError> {
+    let state = call.current_state().await?;
+    let retiring = state.data_key().map_or(0, |key| key.id);
+    let added = call.context.keys.new_data_key(&state, request.reason)?;
+    let id = added.id;
+    call.note_object("data-key", &id.to_string());
+    call.propose(added).await?;
+    Ok(v1::RotateDataKeyResponse { id, retiring })
+}
+
+/// Rewraps the data keys with the new root key, which all nodes must hold in addition to the active one.
+pub(super) async fn rotate_root(
+    call: &Call,
+    request: v1::RotateRootKeyRequest,
+) -> Result<v1::RotateRootKeyResponse, CallError> {
+    let state = call.current_state().await?;
+    let nodes = members(call);
+    let new = next_root_key(&state, call.context.keys.active_root_key(&state)?, &nodes)?;
+    call.note_object("root-key", &new.id.to_string());
+    let rewrap = call.context.keys.rewrap(&state, new.id, nodes, request.reason)?;
+    let (id, former) = (rewrap.to.to_string(), rewrap.from.to_string());
+    call.propose(rewrap).await?;
+    Ok(v1::RotateRootKeyResponse { id, former })
+}
+
+pub(super) async fn rotate_signing(
+    call: &Call,
+    request: v1::RotateSigningKeyRequest,
+) -> Result<v1::RotateSigningKeyResponse, CallError> {
+    let state = call.current_state().await?;
+    let (id, sealed) = call.context.keys.new_signing_key(&state).await?;
+    let immediately = request.immediately || state.signing_keys().is_empty();
+    call.propose(RotateSigningKey { id, sealed, immediately, reason: request.reason }).await?;
+    let signs_from = if immediately { call.now() } else { call.now().plus(caps::SIGNING_KEY_ANNOUNCED_FOR) };
+    Ok(v1::RotateSigningKeyResponse { id, signs_from_ms: signs_from.0 })
+}
+
+pub(super) async fn finish_root(
+    call: &Call,
+    request: v1::FinishRootKeyRequest,
+) -> Result<v1::FinishRootKeyResponse, CallError> {
+    let state = call.current_state().await?;
+    let not_rotating = || CallError::refused(Code::Conflict, "no root key is being replaced");
+    let id = state.leaving_root_key().ok_or_else(not_rotating)?.id;
+    call.note_object("root-key", &id.to_string());
+    call.propose(FinishRootKey { id, nodes: members(call), reason: request.reason }).await?;
+    Ok(v1::FinishRootKeyResponse { retired: id.to_string() })
+}
+
+/// Picks the inactive root key that most nodes hold. Fails, naming the nodes, if any node lacks it.
+fn next_root_key<'a>(
+    state: &'a State,
+    active: RootKeyId,
+    nodes: &BTreeSet<NodeId>,
+) -> Result<&'a RootKey, CallError> {
+    if let Some(leaving) = state.leaving_root_key() {
+        let message = format!("the replacement of root key {} is not finished", leaving.id);
+        return Err(CallError::refused(Code::KeyRotationInFlight, message));
+    }
+    let held = state.root_keys().values().filter(|row| row.state == RootKeyState::Held);
+    let next = held.filter(|row| row.id != active).max_by_key(|row| row.holders.len());
+    let Some(next) = next else {
+        return Err(CallError::refused(
+            Code::KeyNotHeld,
+            "no node holds a root key other than the active one",
+        ));
+    };
+    let missing: Vec<_> = nodes.difference(&next.holders).map(ToString::to_string).collect();
+    if missing.is_empty() {
+        return Ok(next);
+    }
+    let message = format!("root key {} is not held by: {}", next.id, missing.join(", "));
+    Err(CallError::refused(Code::KeyNotHeld, message))
+}
+
+fn members(call: &Call) -> BTreeSet<NodeId> {
+    call.context.consensus.view().members.into_iter().map(|member| member.id).collect()
+}

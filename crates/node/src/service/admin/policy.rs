@@ -1,0 +1,55 @@
+//! Simulates policy changes against past requests.
+
+use api::{FieldError, v1};
+use model::{State, access::decision::Verdict, refusal::Code, time::Span};
+use policy::{Policies, PolicyEntity};
+
+use crate::{
+    error::CallError,
+    pace::aside,
+    service::{call::Call, policy_evaluator, policy_evaluator::ChangedDecision},
+};
+
+pub(super) async fn simulate(
+    call: &Call,
+    request: v1::SimulatePoliciesRequest,
+) -> Result<v1::SimulatePoliciesResponse, CallError> {
+    let state = call.current_state().await?;
+    let v1::SimulatePoliciesRequest { policies, without, since_ms } = request;
+    let is_known = |name: &&String| state.policies().values().any(|row| row.name.as_str() == name.as_str());
+    if let Some(unknown) = without.iter().find(|name| !is_known(name)) {
+        return Err(CallError::refused(Code::UnknownPolicy, format!("there is no policy `{unknown}`")));
+    }
+    let proposed = read(&state, &policies, &without)?;
+    let (judged, changed) =
+        aside(|| policy_evaluator::simulate(&state, &proposed, Span(since_ms), call.now()));
+    Ok(v1::SimulatePoliciesResponse { judged, changed: changed.into_iter().map(show).collect() })
+}
+
+/// The current policies with the requested additions, replacements and removals.
+fn read(state: &State, put: &[v1::Policy], without: &[String]) -> Result<Policies, FieldError> {
+    let is_retained =
+        |name: &str| !without.iter().any(|it| it == name) && !put.iter().any(|it| it.name == name);
+    let current = state.policies().values().map(|row| (row.name.as_str(), row.text.as_str()));
+    let put = put.iter().map(|it| (it.name.as_str(), it.policy.as_str()));
+    Policies::read_declared(put.clone())
+        .and_then(|_| Policies::read(current.filter(|(name, _)| is_retained(name)).chain(put)))
+        .map_err(|error| FieldError::new("policies", error))
+}
+
+fn show(changed: ChangedDecision) -> v1::ChangedAnswer {
+    let name = |entity: &PolicyEntity| format!("{} {}", entity.kind.as_str().to_lowercase(), entity.name);
+    let (denied, why) = match changed.verdict {
+        Verdict::Allowed { by } if by.is_empty() => (false, "the role allows it".to_owned()),
+        Verdict::Allowed { by } => (false, by),
+        Verdict::Denied { why } => (true, why),
+    };
+    v1::ChangedAnswer {
+        at_ms: changed.at.0,
+        principal: name(&changed.question.principal),
+        action: changed.question.action.as_str().to_owned(),
+        resource: name(&changed.question.resource),
+        denied,
+        why,
+    }
+}

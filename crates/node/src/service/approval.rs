@@ -1,0 +1,83 @@
+//! The gRPC service through which gates request approvals and consume them.
+
+use std::sync::Arc;
+
+use api::v1::{
+    self, ApprovalAnswer,
+    approval_service_server::{ApprovalService, ApprovalServiceServer},
+};
+use model::{
+    command::{RequestApproval, UseApproval},
+    process::approval::{Approval, ApprovalStage, GatedCall},
+    refusal::Code,
+};
+use tonic::{Request, Response, Status};
+
+use super::{call::Call, context::ServiceContext, gate::own_gate};
+use crate::{auth::permission::Action, error::CallError};
+
+/// Enough attempts to lose an approval to another call, request a new one, and read that request back.
+const ROUNDS: usize = 4;
+
+pub struct Service {
+    context: Arc<ServiceContext>,
+}
+
+impl Service {
+    pub const fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
+    }
+
+    pub fn mount(context: Arc<ServiceContext>) -> ApprovalServiceServer<Self> {
+        ApprovalServiceServer::new(Self::new(context)).max_decoding_message_size(api::REQUEST_BYTES)
+    }
+}
+
+#[tonic::async_trait]
+impl ApprovalService for Service {
+    async fn ask(
+        &self,
+        request: Request<v1::AskApprovalRequest>,
+    ) -> Result<Response<v1::AskApprovalResponse>, Status> {
+        let call = self.context.authorize(&request, Action::RunGate).await?;
+        call.respond(ask(&call, request.into_inner()).await)
+    }
+}
+
+/// Repeating a call that is waiting for approval commits nothing.
+async fn ask(call: &Call, request: v1::AskApprovalRequest) -> Result<v1::AskApprovalResponse, CallError> {
+    let v1::AskApprovalRequest { identity, task, listener, target, what, call: text } = request;
+    let identity = api::parse("identity", &identity)?;
+    let gated = GatedCall { identity, task, listener, target, what, text };
+    call.note_object("identity", gated.identity.as_str());
+    for _ in 0..ROUNDS {
+        let state = call.current_state().await?;
+        let command = RequestApproval { gate: own_gate(call, &state)?, call: gated.clone() };
+        let now = call.now().max(state.now());
+        command.check(&state, now).map_err(CallError::Refused)?;
+        let Some(row) = state.approval_of(&gated, now) else {
+            call.propose(command).await?;
+            continue;
+        };
+        match row.stage {
+            ApprovalStage::Waiting => return Ok(answer(row, ApprovalAnswer::Waiting)),
+            ApprovalStage::Denied | ApprovalStage::Closed => return Ok(answer(row, ApprovalAnswer::Denied)),
+            ApprovalStage::Approved => match call.propose(UseApproval { id: row.id }).await {
+                Ok(_) => return Ok(answer(row, ApprovalAnswer::Granted)),
+                // Another call consumed the approval first, or it has just expired.
+                Err(CallError::RefusedByModel(_)) => {}
+                Err(error) => return Err(error),
+            },
+        }
+    }
+    Err(CallError::refused(Code::Conflict, "the approval of this call keeps changing"))
+}
+
+fn answer(row: &Approval, answer: ApprovalAnswer) -> v1::AskApprovalResponse {
+    v1::AskApprovalResponse {
+        id: row.id.to_string(),
+        answer: answer.into(),
+        decided_by: row.decided_by.clone(),
+        reason: row.reason.clone(),
+    }
+}

@@ -1,0 +1,218 @@
+//! An authorized API call: its access to the state, its proposals and its response.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use model::{
+    State,
+    access::token::Role,
+    command::{Command, acting, once},
+    level::Level,
+    outcome::CommandEffect,
+    refusal::Code,
+    time::Time,
+};
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::{Extensions, Response, Status, metadata::MetadataMap};
+
+use super::{context::ServiceContext, limits::StreamPermit};
+use crate::{
+    auth::{
+        authenticator::{Caller, ClientAddress, ClientCertificate},
+        permission::Action,
+    },
+    consensus::shared_read::CompleteState,
+    error::CallError,
+    trace,
+};
+
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
+const KEY_BYTES: usize = 255;
+/// How many times a command is evaluated at most if the policies keep changing.
+const JUDGED_AT_MOST: usize = 5;
+
+pub struct Call {
+    pub context: Arc<ServiceContext>,
+    pub caller: Caller,
+    /// The client certificate of the connection.
+    pub certificate: Option<ClientCertificate>,
+    /// The client's IP address; empty if unknown.
+    pub address: String,
+    request_id: String,
+    /// The idempotency key; empty if there is none.
+    key: String,
+    action: Action,
+    /// The object of the call as `kind/name`; empty until the handler records it.
+    object: Mutex<String>,
+    _slot: Option<OwnedSemaphorePermit>,
+}
+
+impl Call {
+    pub fn new(
+        context: Arc<ServiceContext>,
+        request_id: String,
+        request_parts: (&MetadataMap, &Extensions),
+        caller: Caller,
+        action: Action,
+        slot: OwnedSemaphorePermit,
+    ) -> Self {
+        let (metadata, extensions) = request_parts;
+        let key = metadata.get(IDEMPOTENCY_KEY);
+        let address = extensions.get::<ClientAddress>();
+        Self {
+            context,
+            caller,
+            certificate: extensions.get().cloned(),
+            address: address.map(|ClientAddress(address)| address.to_string()).unwrap_or_default(),
+            request_id,
+            key: key.map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()).unwrap_or_default(),
+            action,
+            object: Mutex::default(),
+            _slot: Some(slot),
+        }
+    }
+
+    /// Creates the call that a gate makes on behalf of `caller`, which connected to the gate from `address`.
+    pub(crate) fn in_place_of(&self, caller: Caller, address: String) -> Self {
+        Self {
+            context: Arc::clone(&self.context),
+            caller,
+            certificate: None,
+            address,
+            request_id: self.request_id.clone(),
+            key: String::new(),
+            action: self.action,
+            object: Mutex::default(),
+            _slot: None,
+        }
+    }
+
+    /// Releases the concurrency slot, because streams have their own limit.
+    pub fn without_slot(self) -> Self {
+        Self { _slot: None, ..self }
+    }
+
+    /// Records the object of the call in its span, and for the audit log in case the call is refused.
+    pub fn note_object(&self, kind: &'static str, name: &str) {
+        let name = model::token_text::redact_token(name);
+        trace::note_object(kind, name);
+        *self.object.lock().unwrap_or_else(PoisonError::into_inner) = format!("{kind}/{name}");
+    }
+
+    /// The time against which expiries are checked.
+    pub fn now(&self) -> Time {
+        self.context.consensus.now()
+    }
+
+    /// Returns a state that includes everything committed before the call. Fails if the caller's token is expired or
+    /// revoked in that state.
+    pub async fn current_state(&self) -> Result<Arc<State>, CallError> {
+        let CompleteState { state, .. } = self.context.shared_read.read().await?;
+        self.caller.check_alive(&state, self.now())?;
+        Ok(state)
+    }
+
+    /// Returns this node's state. It includes this call's commits, but may lack those of other calls.
+    pub fn local_state(&self) -> Arc<State> {
+        self.context.consensus.local()
+    }
+
+    /// Commits a command in the caller's name.
+    pub async fn propose(&self, command: impl Into<Command>) -> Result<CommandEffect, CallError> {
+        self.propose_as("", command.into()).await
+    }
+
+    /// Commits a command at most once per idempotency key.
+    pub(crate) async fn propose_once(&self, command: impl Into<Command>) -> Result<CommandEffect, CallError> {
+        if !self.key.is_empty() {
+            self.check_key(&self.local_state())?;
+        }
+        self.propose_as(&self.key, command.into()).await
+    }
+
+    async fn propose_as(&self, key: &str, command: Command) -> Result<CommandEffect, CallError> {
+        let mut state = self.local_state();
+        self.check_token_scope(&state, &command)?;
+        for _ in 0..JUDGED_AT_MOST {
+            if !state.policies().is_empty() {
+                state = self.current_state().await?;
+            }
+            let mut actor = self.actor(&state);
+            let evaluator = &self.context.judge;
+            if let Some(decision) =
+                evaluator.decide(&state, &self.caller, &self.address, &command, self.now())
+            {
+                actor = decision.attach(&actor);
+            }
+            if !key.is_empty() {
+                actor = once(&actor, key);
+            }
+            match self.context.consensus.propose(actor, command.clone()).await? {
+                Err(refusal) if refusal.code == Code::PoliciesChanged => state = self.current_state().await?,
+                outcome => return outcome.map_err(CallError::RefusedByModel),
+            }
+        }
+        Err(CallError::refused(Code::PoliciesChanged, "the policies kept changing during this request"))
+    }
+
+    fn check_key(&self, state: &State) -> Result<(), CallError> {
+        let is_valid = |key: &str| key.len() <= KEY_BYTES && key.bytes().all(|byte| byte.is_ascii_graphic());
+        let problem = if !is_valid(&self.key) {
+            format!("`{IDEMPOTENCY_KEY}` must have at most {KEY_BYTES} printable characters and no spaces")
+        } else if state.level() < Level::SECOND {
+            format!("`{IDEMPOTENCY_KEY}` is not supported until all nodes run the new version")
+        } else {
+            return Ok(());
+        };
+        Err(CallError::refused(Code::InvalidRequest, problem))
+    }
+
+    /// The caller's name in the audit log. It includes the token once all nodes support that format.
+    pub fn actor(&self, state: &State) -> String {
+        if state.level() >= Level::SECOND {
+            acting(&self.caller.principal, &self.caller.token)
+        } else {
+            self.caller.principal.clone()
+        }
+    }
+
+    pub fn stream_permit(&self) -> Result<StreamPermit, CallError> {
+        let state = self.context.consensus.local();
+        let consumer = self.caller.consumer.as_ref().and_then(|name| state.consumers().get(name));
+        let instances = consumer.map_or(0, |row| row.instances as usize);
+        self.context.streams.acquire(&self.caller.token, instances)
+    }
+
+    /// Refuses a command outside the environments or owners that the caller's token is limited to.
+    pub(crate) fn check_token_scope(&self, state: &State, command: &Command) -> Result<(), CallError> {
+        let token = state.tokens().get(&self.caller.token);
+        let Some((token, out_of_scope)) =
+            token.and_then(|token| Some((token, state.beyond(token, command)?)))
+        else {
+            return Ok(());
+        };
+        let limits = [("environments", &token.environments), ("owners", &token.owners)];
+        let limits = limits.into_iter().filter(|(_, list)| !list.is_empty());
+        let limits = limits.map(|(kind, list)| format!("{kind} {}", list.join(", "))).collect::<Vec<_>>();
+        let message = format!(
+            "token `{}` is limited to {}, and this changes {out_of_scope}",
+            token.name,
+            limits.join(" and ")
+        );
+        Err(CallError::refused(Code::PermissionDenied, message))
+    }
+
+    pub fn respond<T>(&self, result: Result<T, CallError>) -> Result<Response<T>, Status> {
+        result.map(Response::new).map_err(|error| self.refuse(&error))
+    }
+
+    pub fn refuse(&self, error: &CallError) -> Status {
+        let object = self.object.lock().unwrap_or_else(PoisonError::into_inner);
+        let actor = self.actor(&self.local_state());
+        let status = self.context.refuse(&self.request_id, &actor, self.action, &object, error);
+        if self.caller.role == Role::Workload {
+            error.to_status_of_workload(&self.request_id)
+        } else {
+            status
+        }
+    }
+}

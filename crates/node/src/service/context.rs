@@ -1,0 +1,228 @@
+//! State shared by all services of a node, and the checks that precede every call: authentication, role and
+//! concurrency limit.
+
+use std::{ops::Deref, sync::Arc};
+
+use cluster::Cluster;
+use model::{command::who, refusal::Code};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Status};
+use workers::Tools;
+
+use super::{
+    call::Call,
+    envelope_watch,
+    feed::{Checkpoints, webhooks},
+    feed_batches::FeedBatches,
+    lease_reevaluation,
+    limits::{ConcurrencyLimit, Limits, Load, StreamLimit},
+    policy_evaluator::PolicyEvaluator,
+    watch,
+};
+use crate::{
+    auth::{
+        authenticator::{AuthenticationError, Authenticator, Caller},
+        permission::{Action, check_role},
+        refusals::Refusals,
+    },
+    consensus::{Consensus, Operations, shared_read::SharedRead},
+    error::CallError,
+    keys::Keyring,
+    pki::client_port::ClientPortTls,
+    service::exchange::{issuer::Issuers, key_reader::NodeFiles},
+    trace,
+};
+
+/// Node-local information that is not part of the replicated state.
+pub struct NodeInfo {
+    pub cluster: Cluster,
+    /// The configuration with secrets removed.
+    pub settings: serde_json::Value,
+    pub files: NodeFiles,
+}
+
+/// A request extension that counts the call against the read limit, although its action is allowed to write.
+#[derive(Clone, Copy)]
+pub(crate) struct OnlyReads;
+
+/// The parts are behind a trait object to keep build times down. Otherwise the compiler proves again for every handler
+/// that each type inside them is `Send` and `Sync`.
+pub struct ServiceContext(Box<dyn Deref<Target = ServiceParts> + Send + Sync>);
+
+impl Deref for ServiceContext {
+    type Target = ServiceParts;
+
+    fn deref(&self) -> &ServiceParts {
+        &self.0
+    }
+}
+
+pub struct ServiceParts {
+    pub consensus: Arc<dyn Consensus>,
+    pub operations: Arc<dyn Operations>,
+    pub shared_read: Arc<SharedRead>,
+    pub keys: Arc<Keyring>,
+    pub tools: Arc<dyn Tools>,
+    pub tls: ClientPortTls,
+    pub authenticator: Authenticator,
+    pub refusals: Arc<Refusals>,
+    pub batches: FeedBatches,
+    pub(crate) issuers: Issuers,
+    pub judge: PolicyEvaluator,
+    pub(crate) checkpoints: Checkpoints,
+    pub limits: Limits,
+    pub streams: StreamLimit,
+    /// None in tests that run no node.
+    pub node: Option<NodeInfo>,
+    pub shutdown: CancellationToken,
+    reads: ConcurrencyLimit,
+    writes: ConcurrencyLimit,
+}
+
+impl ServiceContext {
+    /// The caller must run [`ServiceContext::run`] alongside the services.
+    pub fn new<C: Consensus + Operations>(
+        cluster: Arc<C>,
+        keys: Arc<Keyring>,
+        tools: Arc<dyn Tools>,
+        tls: ClientPortTls,
+        limits: Limits,
+        node: Option<NodeInfo>,
+        shutdown: CancellationToken,
+    ) -> Arc<Self> {
+        let consensus = Arc::clone(&cluster) as Arc<dyn Consensus>;
+        let shared_read = Arc::new(SharedRead::new(Arc::clone(&consensus)));
+        let parts = Box::new(ServiceParts {
+            authenticator: Authenticator::new(
+                Arc::clone(&consensus),
+                Arc::clone(&shared_read),
+                Arc::clone(&keys),
+            ),
+            batches: FeedBatches::new(Arc::clone(&consensus), limits.feed_linger),
+            checkpoints: Checkpoints::default(),
+            issuers: Issuers::default(),
+            judge: PolicyEvaluator::default(),
+            refusals: Arc::default(),
+            streams: StreamLimit::new(&limits),
+            reads: ConcurrencyLimit::new(&limits),
+            writes: ConcurrencyLimit::new(&limits),
+            operations: cluster,
+            consensus,
+            shared_read,
+            keys,
+            tools,
+            tls,
+            limits,
+            node,
+            shutdown,
+        });
+        Arc::new(Self(Box::new(parts)))
+    }
+
+    /// Runs the background tasks, such as batched commits and webhook delivery. Returns after `shutdown`, once all
+    /// pending commits have been attempted.
+    pub async fn run(self: &Arc<Self>) {
+        tokio::join!(
+            self.refusals.run(Arc::clone(&self.consensus), self.shutdown.clone()),
+            self.batches.run(&self.shutdown),
+            webhooks::run(self),
+            lease_reevaluation::run(self),
+            self.shutdown.run_until_cancelled(self.authenticator.renew_used()),
+            self.shutdown.run_until_cancelled(watch::run(self)),
+            self.shutdown.run_until_cancelled(super::standing_usage::run(self)),
+            self.shutdown.run_until_cancelled(envelope_watch::run(self)),
+        );
+    }
+
+    /// Authenticates the caller, checks its role and takes a concurrency slot.
+    pub async fn authorize<M>(
+        self: &Arc<Self>,
+        request: &Request<M>,
+        action: Action,
+    ) -> Result<Call, Status> {
+        self.authorize_as(request, action, |_| action).await
+    }
+
+    /// Like [`Self::authorize`], for an action that depends on the caller. If authentication fails, the audit log
+    /// records the action `presumed`.
+    pub(crate) async fn authorize_as<M>(
+        self: &Arc<Self>,
+        request: &Request<M>,
+        presumed: Action,
+        action: impl FnOnce(&Caller) -> Action,
+    ) -> Result<Call, Status> {
+        let request_id = trace::request_id(request.metadata());
+        if self.shutdown.is_cancelled() {
+            return Err(CallError::ShuttingDown.to_status(&request_id));
+        }
+        let caller = match self.authenticator.authenticate(request.metadata()).await {
+            Ok(caller) => caller,
+            Err(AuthenticationError { actor, error }) => {
+                return Err(self.refuse(&request_id, &actor, presumed, "", &error));
+            }
+        };
+        trace::note_actor(&caller.principal);
+        let action = action(&caller);
+        let is_read = action == Action::Read || request.extensions().get::<OnlyReads>().is_some();
+        let limit = if is_read { &self.reads } else { &self.writes };
+        let slot = limit.acquire().await.map_err(|error| error.to_status(&request_id))?;
+        let request_parts = (request.metadata(), request.extensions());
+        let call = Call::new(Arc::clone(self), request_id, request_parts, caller, action, slot);
+        if let Some(scope) = call.caller.scope {
+            scope.check(action, request.extensions()).map_err(|error| call.refuse(&error))?;
+        }
+        match check_role(call.caller.role, action) {
+            Ok(()) => Ok(call),
+            Err(error) => Err(call.refuse(&error)),
+        }
+    }
+
+    pub fn load(&self) -> Load {
+        Load {
+            reads: self.reads.running(),
+            writes: self.writes.running(),
+            waiting: self.reads.waiting() + self.writes.waiting(),
+            streams: self.streams.open(),
+        }
+    }
+
+    /// Converts an error to the caller's status, and audits or logs it unless another layer does.
+    pub fn refuse(
+        &self,
+        request_id: &str,
+        actor: &str,
+        action: Action,
+        object: &str,
+        error: &CallError,
+    ) -> Status {
+        match error {
+            CallError::Refused(refusal) => {
+                let (action, code) = (action.as_str(), refusal.code.as_str());
+                // Only the first of many equal refusals is logged.
+                if self.refusals.record(actor, action, object, code) {
+                    let (actor, _) = who(actor);
+                    // A pipeline's token is gone once its job ends, so this line is the only record of what was wrong.
+                    let why = (refusal.code == Code::InvalidProof).then_some(refusal.message.as_str());
+                    tracing::info!(request = request_id, actor, action, object, code, why, "refused");
+                }
+            }
+            CallError::Keys(_) | CallError::Internal(_) => {
+                let (actor, _) = who(actor);
+                tracing::error!(
+                    request = request_id,
+                    actor,
+                    action = action.as_str(),
+                    object,
+                    "call failed: {error}"
+                );
+            }
+            CallError::RefusedByModel(_)
+            | CallError::Consensus(_)
+            | CallError::Overloaded(_)
+            | CallError::ReaderTooSlow
+            | CallError::HistoryGone { .. }
+            | CallError::ShuttingDown => {}
+        }
+        error.to_status(request_id)
+    }
+}

@@ -1,0 +1,69 @@
+//! Refreshes the keys of issuers in the background, so that a withdrawn key stops working and the cache is recent when
+//! an outage starts. Also updates the workload CAs that the client port accepts.
+
+use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
+
+use model::State;
+
+use super::key_reader::{KeyReader, Source};
+use crate::{pace::aside, service::context::ServiceContext};
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// Runs until the node shuts down.
+pub async fn run(context: Arc<ServiceContext>) {
+    let (mut version, mut declared, mut accepted) = (None, Declared::default(), BTreeSet::new());
+    loop {
+        let state = context.consensus.local();
+        let current = Some((state.identities().digest(), state.sign_ins().digest()));
+        if version != current {
+            (version, declared) = (current, aside(|| Declared::of(&state)));
+        }
+        drop(state);
+        // A TLS handshake cannot wait, so bundles are fetched eagerly. JWT keys are first fetched when a token needs
+        // them.
+        let bundles: Vec<_> = declared.bundles.iter().map(|it| context.issuers.cache(it)).collect();
+        for (source, cache) in context.issuers.retain(&declared.sources) {
+            if cache.is_due() {
+                cache.start(KeyReader::new(&context, &source).read());
+            }
+        }
+        let fetched = bundles.iter().filter_map(|cache| Some(cache.known()?.authorities.clone()));
+        let authorities: BTreeSet<String> =
+            fetched.chain(declared.authorities.iter().cloned()).filter(|it| !it.is_empty()).collect();
+        if authorities != accepted {
+            if let Err(error) = context.tls.invite(&authorities) {
+                tracing::error!(error = &error as &dyn Error, "failed to load the workload CAs");
+            }
+            accepted = authorities;
+        }
+        if context.shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_none() {
+            return;
+        }
+    }
+}
+
+#[derive(Default)]
+struct Declared {
+    sources: BTreeSet<Source>,
+    /// The sources that publish CA certificates.
+    bundles: BTreeSet<Source>,
+    /// The CA certificates that are declared inline, as PEM.
+    authorities: BTreeSet<String>,
+}
+
+impl Declared {
+    fn of(state: &State) -> Self {
+        let sources = state.sign_ins().values().map(|row| Source::discovered(&row.issuer)).collect();
+        let mut declared = Self { sources, ..Self::default() };
+        for row in state.identities().values() {
+            let Some(auth) = &row.authentication else { continue };
+            declared.sources.extend(Source::of(row));
+            if !auth.certificate.is_empty() {
+                declared.bundles.extend(Source::of(row));
+                declared.authorities.insert(auth.authorities.clone());
+            }
+        }
+        declared
+    }
+}

@@ -1,0 +1,107 @@
+//! Signs people in through an OpenID provider and maps their groups to roles.
+
+mod claims;
+pub mod provider;
+#[cfg(test)]
+mod tests;
+
+use jsonwebtoken::dangerous::insecure_decode_claims;
+use model::{
+    State,
+    access::token::{SIGNED_IN, Terms},
+    level::Level,
+    refusal::Code,
+    resource::sign_in::{Flow, SignIn},
+};
+use serde_json::Value;
+
+use super::{
+    issuer::{TrustedIssuer, refused, verify},
+    workload::{ExchangedToken, TokenSpec, issue, subject},
+};
+use crate::{
+    auth::{authenticator::ANONYMOUS, permission::Action},
+    error::CallError,
+    service::context::ServiceContext,
+};
+
+/// Exchanges a person's ID token for a token with the role of their groups. Returns `None` if no sign-in is declared
+/// for the token's issuer and audience.
+pub async fn sign_in(context: &ServiceContext, proof: &str) -> Option<Result<ExchangedToken, CallError>> {
+    let claims: Value = insecure_decode_claims(proof).ok()?;
+    let issuer = claims["iss"].as_str()?;
+    let state = match context.shared_read.read().await {
+        Ok(complete) => complete.state,
+        Err(error) => return Some(Err(error.into())),
+    };
+    let rows =
+        state.sign_ins().values().filter(|row| row.issuer == issuer && is_for(&claims, &row.client_id));
+    // For all other sign-ins, only the nodes ever receive ID tokens.
+    let accepts_client_token = |row: &SignIn| row.offers(Flow::Device) && row.client_secret.is_none();
+    let row = rows.min_by_key(|row| !accepts_client_token(row))?;
+    if !accepts_client_token(row) {
+        let reason =
+            format!("sign-in `{}` goes through the nodes: use `revolve login` or the dashboard", row.name);
+        return Some(Err(audited(context, row, refused(&reason))));
+    }
+    Some(sign_in_at(context, row, proof).await)
+}
+
+/// Like [`sign_in`], for an ID token of the sign-in `row`.
+pub async fn sign_in_at(
+    context: &ServiceContext,
+    row: &SignIn,
+    proof: &str,
+) -> Result<ExchangedToken, CallError> {
+    let signed_in = async {
+        let Ok(_permit) = context.issuers.exchanging.try_acquire() else {
+            return Err(CallError::Overloaded("concurrent sign-ins"));
+        };
+        let trusted = TrustedIssuer { issuer: &row.issuer, audience: &row.client_id, keys: &row.keys };
+        verify(context, proof, trusted).await?;
+        let claims = insecure_decode_claims(proof).map_err(|_| refused("it is not a JWT"))?;
+        let state = context.shared_read.read().await?.state;
+        let spec = token_for(&state, row, &claims, subject(proof))?;
+        issue(context, format!("sign-in/{}", row.name), spec).await
+    };
+    signed_in.await.map_err(|error| audited(context, row, error))
+}
+
+fn audited(context: &ServiceContext, row: &SignIn, error: CallError) -> CallError {
+    drop(context.refuse("", ANONYMOUS, Action::SignIn, &format!("sign-in/{}", row.name), &error));
+    error
+}
+
+fn is_for(claims: &Value, client: &str) -> bool {
+    match &claims["aud"] {
+        Value::String(one) => one == client,
+        Value::Array(all) => all.iter().any(|one| one == client),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => false,
+    }
+}
+
+fn token_for(state: &State, row: &SignIn, claims: &Value, reason: String) -> Result<TokenSpec, CallError> {
+    let address = claims::address(row, claims)?;
+    let account = claims::account(row, claims, address);
+    let (principal, left_as) = match &account {
+        Some(account) => (state.principal_of(account), state.left_as(account)),
+        None => (address.to_owned(), state.has_left(address).then(|| address.to_owned())),
+    };
+    if let Some(name) = left_as {
+        return Err(refused(&format!("`{name}` has left; `revolve owner return` reverses that")));
+    }
+    let groups = claims::groups(row, claims, &principal)?;
+    let role = row.role_of(groups.iter().copied()).ok_or_else(|| {
+        let message = format!(
+            "none of the groups of `{principal}` has a role here: see `roles` of sign-in `{}`",
+            row.name
+        );
+        CallError::refused(Code::PermissionDenied, message)
+    })?;
+    let terms = if state.level() >= Level::THIRD {
+        Terms::SignedIn { account, groups: claims::kept_groups(state, row, groups) }
+    } else {
+        Terms::Fixed
+    };
+    Ok(TokenSpec { beginning: SIGNED_IN, principal, role, identity: None, lasts: row.lasts, reason, terms })
+}

@@ -1,0 +1,307 @@
+//! Exchanges a workload's JWT (from Kubernetes or a pipeline, say) or certificate for a short-lived cluster token (RFC
+//! 8693, RFC 8705), so that the workload stores no secret.
+
+pub(crate) mod at_gate;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use jsonwebtoken::dangerous::insecure_decode_claims;
+use model::{
+    State,
+    access::token::{EXCHANGED, Role, Terms},
+    command::IssueToken,
+    level::Level,
+    name::IdentityName,
+    resource::identity::{Authentication, Identity},
+    time::Span,
+};
+use secrecy::SecretString;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use tls::Chain;
+
+use super::{
+    issuer::{TrustedIssuer, refused, verify_from},
+    key_reader::Source,
+};
+use crate::{
+    auth::{
+        authenticator::{ANONYMOUS, ClientAddress},
+        bearer_token::BearerToken,
+        claims::Claims,
+        permission::Action,
+    },
+    error::CallError,
+    service::context::ServiceContext,
+};
+
+/// Maximum length of a proof's subject in the audit log.
+const SUBJECT_BYTES: usize = 200;
+/// Maximum length of a claim quoted in a refusal.
+const SHOWN_CHARS: usize = 400;
+
+pub struct ExchangedToken {
+    pub token: SecretString,
+    pub lifetime: Duration,
+}
+
+/// Restricts the identities that a proof may authenticate.
+#[derive(Clone, Copy)]
+enum Among<'a> {
+    /// The identities that the caller names in the form field `field`, or all if it names none.
+    Named { field: &'static str, names: &'a [String] },
+    /// The identities that a gate's listener accepts.
+    Listener(&'a [String]),
+}
+
+impl Among<'_> {
+    fn has(self, identity: &IdentityName) -> bool {
+        match self {
+            Self::Named { names: [], .. } => true,
+            Self::Named { names, .. } | Self::Listener(names) => {
+                names.iter().any(|name| name == identity.as_str())
+            }
+        }
+    }
+
+    /// The phrase with which a refusal says that none of these identities matched.
+    fn none(self) -> String {
+        match self {
+            Self::Named { names: [], .. } => "no identity".to_owned(),
+            Self::Named { field, .. } => format!("no identity named in `{field}`"),
+            Self::Listener(_) => "no identity of this listener".to_owned(),
+        }
+    }
+
+    /// Returns the single matching identity, `None` if there is no match, and an error if there are several.
+    fn one_of(self, matched: &[IdentityName]) -> Option<Result<IdentityName, CallError>> {
+        let (first, second) = match matched {
+            [] => return None,
+            [one] => return Some(Ok(one.clone())),
+            [first, second, ..] => (first, second),
+        };
+        let remedy = match self {
+            Self::Named { field, .. } => format!("name one as `{field}`, or with `--identity`"),
+            Self::Listener(_) => "name only one of them in `identities` of the listener".to_owned(),
+        };
+        Some(Err(refused(&format!("it matches both `{first}` and `{second}`: {remedy}"))))
+    }
+}
+
+/// Verifies a workload's JWT and issues a token for its identity. If `requested` is not empty, only those identities
+/// are considered.
+pub async fn exchange(
+    context: &ServiceContext,
+    proof: &str,
+    requested: &[String],
+    from: Option<&ClientAddress>,
+) -> Result<ExchangedToken, CallError> {
+    let _permit = context
+        .issuers
+        .workloads
+        .try_acquire()
+        .map_err(|_| CallError::Overloaded("concurrent workload token exchanges"))?;
+    let state = context.shared_read.read().await?.state;
+    let identity =
+        identify(context, &state, proof, Among::Named { field: "audience", names: requested }).await;
+    let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
+    issue(context, identity.to_string(), token_for(&identity, subject(proof), jwt_terms(&state, proof, from)))
+        .await
+}
+
+/// Like [`exchange`], for the client certificate of the connection (RFC 8705).
+pub async fn exchange_certificate(
+    context: &ServiceContext,
+    chain: &Chain,
+    requested: Option<&str>,
+    from: Option<&ClientAddress>,
+) -> Result<ExchangedToken, CallError> {
+    let state = context.shared_read.read().await?.state;
+    let requested = requested.map(str::to_owned);
+    let identity =
+        certified(context, &state, chain, Among::Named { field: "client_id", names: requested.as_slice() });
+    let identity = identity.inspect_err(|error| audit_refusal(context, error))?;
+    let info = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
+    let terms = terms(&state, &chain.leaf, BTreeMap::new(), from);
+    issue(context, identity.to_string(), token_for(&identity, format!("certificate {}", info.serial), terms))
+        .await
+}
+
+fn jwt_terms(state: &State, proof: &str, from: Option<&ClientAddress>) -> Terms {
+    // Omit the signature, because an attacker can re-encode some signatures.
+    let signed = proof.rsplit_once('.').map_or(proof, |(signed, _)| signed);
+    let claims = Claims::read(proof).map(|claims| claims.kept()).unwrap_or_default();
+    terms(state, signed.as_bytes(), claims, from)
+}
+
+fn terms(
+    state: &State,
+    proof: &[u8],
+    claims: BTreeMap<String, String>,
+    from: Option<&ClientAddress>,
+) -> Terms {
+    if state.level() < Level::THIRD {
+        return Terms::Fixed;
+    }
+    let from = from.map(|ClientAddress(from)| from.to_string()).unwrap_or_default();
+    Terms::Exchanged { proof: Sha256::digest(proof).into(), from, claims }
+}
+
+/// Audits the refusal and discards the gRPC status, because the caller gets an OAuth error.
+fn audit_refusal(context: &ServiceContext, error: &CallError) {
+    drop(context.refuse("", ANONYMOUS, Action::Lease, "", error));
+}
+
+fn token_for(identity: &IdentityName, reason: String, terms: Terms) -> TokenSpec {
+    TokenSpec {
+        beginning: EXCHANGED,
+        principal: identity.to_string(),
+        role: Role::Workload,
+        identity: Some(identity.clone()),
+        lasts: model::caps::EXCHANGED_TOKEN,
+        reason,
+        terms,
+    }
+}
+
+pub(super) struct TokenSpec {
+    /// The prefix of the token's name.
+    pub(super) beginning: &'static str,
+    pub(super) principal: String,
+    pub(super) role: Role,
+    pub(super) identity: Option<IdentityName>,
+    pub(super) lasts: Span,
+    pub(super) reason: String,
+    pub(super) terms: Terms,
+}
+
+pub(super) async fn issue(
+    context: &ServiceContext,
+    actor: String,
+    spec: TokenSpec,
+) -> Result<ExchangedToken, CallError> {
+    let TokenSpec { beginning, principal, role, identity, lasts, reason, terms } = spec;
+    let expires = context.consensus.now().plus(lasts);
+    let name = format!("{beginning}{:013}.{:08x}", expires.0, rand::random::<u32>());
+    let bearer = BearerToken::generate(api::parse("name", &name)?);
+    let command = IssueToken {
+        name: bearer.name().clone(),
+        principal,
+        role,
+        consumer: None,
+        hash: bearer.hash(),
+        expires: Some(expires),
+        reason,
+        environments: Vec::new(),
+        owners: Vec::new(),
+        identity,
+        terms,
+    };
+    let outcome = context.consensus.propose(actor, command.into()).await?;
+    outcome.map_err(CallError::RefusedByModel)?;
+    Ok(ExchangedToken { token: bearer.to_text(), lifetime: Duration::from_millis(lasts.0) })
+}
+
+/// Returns the one identity that the client certificate authenticates.
+fn certified(
+    context: &ServiceContext,
+    state: &State,
+    chain: &Chain,
+    among: Among<'_>,
+) -> Result<IdentityName, CallError> {
+    let info = tls::facts(&chain.leaf).map_err(|error| refused(&error.to_string()))?;
+    let now = Duration::from_millis(context.consensus.now().0);
+    let is_cluster_issued = chain.is_vouched_by(&context.tls.authorities_pem(), now);
+    let matches_certificate = |row: &Identity, auth: &Authentication| {
+        // A valid SVID has exactly one URI.
+        let matches_svid = info.uris.as_slice() == [auth.certificate.as_str()];
+        let published = || context.issuers.cache(&Source::of(row)?).known();
+        if row.keys_from.is_some() {
+            matches_svid && published().is_some_and(|it| chain.is_vouched_by(&it.authorities, now))
+        } else if auth.authorities.is_empty() {
+            is_cluster_issued && auth.certificate == info.name
+        } else {
+            matches_svid && chain.is_vouched_by(&auth.authorities, now)
+        }
+    };
+    let is_candidate = |row: &&Identity| {
+        among.has(&row.name)
+            && row
+                .authentication
+                .as_ref()
+                .is_some_and(|auth| !auth.certificate.is_empty() && matches_certificate(row, auth))
+    };
+    let matched: Vec<_> =
+        state.identities().values().filter(is_candidate).map(|row| row.name.clone()).collect();
+    among.one_of(&matched).unwrap_or_else(|| {
+        let none = if matches!(among, Among::Listener(_)) { among.none() } else { "no identity".to_owned() };
+        let name = shown(info.uris.first().unwrap_or(&info.name));
+        Err(refused(&format!("{none} matches the client certificate `{name}` and its issuing CA")))
+    })
+}
+
+/// Returns the one identity that the JWT authenticates.
+async fn identify(
+    context: &ServiceContext,
+    state: &State,
+    proof: &str,
+    among: Among<'_>,
+) -> Result<IdentityName, CallError> {
+    let mut matched = Vec::new();
+    let mut failure = None;
+    for row in candidates(state, proof, among)? {
+        let Some(Authentication { issuer, audience, keys, .. }) = &row.authentication else { continue };
+        match verify_from(context, proof, TrustedIssuer { issuer, audience, keys }, Source::of(row)).await {
+            Ok(()) => matched.push(row.name.clone()),
+            Err(error) => failure = Some(error),
+        }
+    }
+    among
+        .one_of(&matched)
+        .unwrap_or_else(|| Err(failure.unwrap_or_else(|| refused("it matches no identity"))))
+}
+
+/// Returns the identities whose declarations match the JWT's claims. Does not verify the signature.
+fn candidates<'a>(state: &'a State, proof: &str, among: Among<'_>) -> Result<Vec<&'a Identity>, CallError> {
+    if BearerToken::parse(proof).is_ok() {
+        return Err(refused(
+            "it is a token of this cluster and needs no exchange: use `--token-file` without `--proof`",
+        ));
+    }
+    let claims = Claims::read(proof).ok_or_else(|| refused("it is not a JWT"))?;
+    let is_candidate = |row: &&Identity| {
+        row.authentication.as_ref().is_some_and(|auth| claims.is_of_issuer(auth) && claims.has_claims(auth))
+            && among.has(&row.name)
+    };
+    let mut found: Vec<_> = state.identities().values().filter(is_candidate).collect();
+    let matches_audience =
+        |row: &&Identity| row.authentication.as_ref().is_some_and(|auth| claims.is_for(auth));
+    // If no audience matches, keep all candidates, so that the refusal can name the declared audience.
+    if found.iter().any(matches_audience) {
+        found.retain(matches_audience);
+    }
+    if found.is_empty() {
+        let none = among.none();
+        let (subject, issuer) = (shown(claims.text("sub")), shown(claims.text("iss")));
+        let issuer =
+            if issuer.is_empty() { "it has no `iss`".into() } else { format!("its `iss` is `{issuer}`") };
+        return Err(refused(&format!(
+            "{none} matches its issuer and claims; its `sub` is `{subject}`, and {issuer}; `revolve identity explain` compares them"
+        )));
+    }
+    Ok(found)
+}
+
+fn shown(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(SHOWN_CHARS).collect()
+}
+
+/// Describes the JWT's subject and issuer for the audit log.
+pub(super) fn subject(proof: &str) -> String {
+    let claims: Value = insecure_decode_claims(proof).unwrap_or_default();
+    let text = |name: &str| claims[name].as_str().unwrap_or_default().to_owned();
+    let mut subject = format!("{} of {}", text("sub"), text("iss"));
+    subject.truncate(subject.floor_char_boundary(SUBJECT_BYTES));
+    subject.retain(|c| !c.is_control());
+    subject
+}

@@ -1,0 +1,239 @@
+//! The feed, which notifies consumers of changes and accepts their receipts.
+
+mod checkpoint;
+mod cursor;
+mod instance;
+mod poll;
+pub mod signals;
+mod signing_key;
+pub mod snapshot;
+pub mod status_list;
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used, reason = "only tests use it")]
+pub mod test_receiver;
+mod turn;
+pub mod view;
+mod watch;
+pub(crate) mod webhooks;
+
+use std::{sync::Arc, time::Duration};
+
+use api::{FieldError, v1};
+pub(crate) use checkpoint::Checkpoints;
+pub use checkpoint::{checkpoint, sign_list};
+use model::{access::token::Role, caps, command::Answer, name::ConsumerName, refusal::Code};
+pub use poll::PollOptions;
+pub(crate) use poll::PollResult;
+use tonic::{Request, Response, Status};
+use v1::{
+    checkpoint_service_server::{CheckpointService, CheckpointServiceServer},
+    feed_service_server::{FeedService, FeedServiceServer},
+    instance_service_server::{InstanceService, InstanceServiceServer},
+    turn_service_server::{TurnService, TurnServiceServer},
+};
+use view::View;
+
+use crate::{
+    auth::{authenticator::Caller, permission::Action},
+    error::CallError,
+    service::{
+        call::Call,
+        context::ServiceContext,
+        stream::{self, Messages},
+    },
+};
+
+/// Large enough for an acknowledgement with the maximum number of ranges.
+const REQUEST_BYTES: usize = 256 << 10;
+/// Default time between heartbeats, and its limits.
+const HEARTBEAT: Duration = Duration::from_secs(10);
+const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
+const HEARTBEAT_MAX: Duration = Duration::from_secs(300);
+
+pub struct Service {
+    context: Arc<ServiceContext>,
+}
+
+impl Service {
+    pub const fn new(context: Arc<ServiceContext>) -> Self {
+        Self { context }
+    }
+
+    #[must_use]
+    pub fn mount(context: Arc<ServiceContext>) -> FeedServiceServer<Self> {
+        FeedServiceServer::new(Self::new(context))
+            .max_decoding_message_size(REQUEST_BYTES)
+            .max_encoding_message_size(api::MESSAGE_BYTES)
+    }
+
+    #[must_use]
+    pub fn mount_checkpoints(context: Arc<ServiceContext>) -> CheckpointServiceServer<Self> {
+        CheckpointServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
+    }
+
+    #[must_use]
+    pub fn mount_turns(context: Arc<ServiceContext>) -> TurnServiceServer<Self> {
+        TurnServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
+    }
+
+    #[must_use]
+    pub fn mount_instances(context: Arc<ServiceContext>) -> InstanceServiceServer<Self> {
+        InstanceServiceServer::new(Self::new(context)).max_decoding_message_size(REQUEST_BYTES)
+    }
+}
+
+impl Service {
+    /// Returns the next events to a reader that polls instead of keeping a stream open.
+    pub async fn poll(&self, request: Request<PollOptions>) -> Result<PollResult, Status> {
+        let (call, view) = self.open(&request, |options| &options.watch).await?;
+        // A long poll counts against the stream limit, not the call limit.
+        let call = call.without_slot();
+        let reader = instance::reader_of(&request, &view);
+        if let Some(reader) = &reader
+            && let Err(error) = instance::report(&call, reader).await
+        {
+            tracing::warn!(%error, "failed to record the instance as running");
+        }
+        poll::poll(&call, &view, request.into_inner()).await.map_err(|error| call.refuse(&error))
+    }
+
+    /// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
+    pub async fn start(&self, request: Request<PollOptions>) -> Result<(v1::Snapshot, String), Status> {
+        let (call, view) = self.open(&request, |options| &options.watch).await?;
+        poll::start(&call, &view).await.map_err(|error| call.refuse(&error))
+    }
+
+    async fn open<M>(
+        &self,
+        request: &Request<M>,
+        watch: impl Fn(&M) -> &v1::WatchRequest + Sync,
+    ) -> Result<(Call, View), Status> {
+        let watch = watch(request.get_ref());
+        let action =
+            |caller: &Caller| if is_own(caller, watch) { Action::WatchOwnFeed } else { Action::WatchAnyFeed };
+        let call = self.context.authorize_as(request, Action::WatchOwnFeed, action).await?;
+        let view = view_of(&call.caller, watch).map_err(|error| call.refuse(&error))?;
+        Ok((call, view))
+    }
+}
+
+#[tonic::async_trait]
+impl FeedService for Service {
+    type WatchStream = Messages<v1::WatchResponse>;
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let (call, view) = self.open(&request, |watch| watch).await?;
+        let reader = instance::reader_of(&request, &view);
+        let request = request.into_inner();
+        let heartbeat = match request.heartbeat_ms {
+            0 => HEARTBEAT,
+            ms => Duration::from_millis(ms).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX),
+        };
+        stream::open(call, |call, sender| async move {
+            let events =
+                watch::follow(Arc::clone(&call), view.clone(), request.after_revision, heartbeat, sender);
+            tokio::select! {
+                biased;
+                never = instance::keep_reporting(&call, reader) => match never {},
+                end = events => end,
+            }
+        })
+    }
+
+    async fn acknowledge(
+        &self,
+        request: Request<v1::AcknowledgeRequest>,
+    ) -> Result<Response<v1::AcknowledgeResponse>, Status> {
+        let call = self.context.authorize(&request, Action::Acknowledge).await?;
+        let instance = instance::named_in(&request);
+        call.respond(acknowledge(&call, request.into_inner(), instance).await)
+    }
+}
+
+#[tonic::async_trait]
+impl CheckpointService for Service {
+    async fn get_checkpoint(
+        &self,
+        request: Request<v1::GetCheckpointRequest>,
+    ) -> Result<Response<v1::GetCheckpointResponse>, Status> {
+        let request = request.map(|v1::GetCheckpointRequest { consumer, all }| v1::WatchRequest {
+            consumer,
+            all,
+            ..Default::default()
+        });
+        let (call, view) = self.open(&request, |watch| watch).await?;
+        call.respond(poll::end(&call, &view).await)
+    }
+}
+
+#[tonic::async_trait]
+impl TurnService for Service {
+    async fn take_turn(
+        &self,
+        request: Request<v1::TakeTurnRequest>,
+    ) -> Result<Response<v1::TakeTurnResponse>, Status> {
+        let call = self.context.authorize(&request, Action::Acknowledge).await?;
+        call.respond(turn::take(&call, request.into_inner()).await)
+    }
+}
+
+#[tonic::async_trait]
+impl InstanceService for Service {
+    async fn leave(
+        &self,
+        request: Request<v1::LeaveInstanceRequest>,
+    ) -> Result<Response<v1::LeaveInstanceResponse>, Status> {
+        let call = self.context.authorize(&request, Action::Acknowledge).await?;
+        call.respond(instance::leave(&call, request.into_inner()).await)
+    }
+}
+
+/// The token determines the consumer, so a request cannot acknowledge for another one.
+async fn acknowledge(
+    call: &Call,
+    request: v1::AcknowledgeRequest,
+    instance: String,
+) -> Result<v1::AcknowledgeResponse, CallError> {
+    let consumer = own_consumer(&call.caller)?;
+    call.note_object("consumer", consumer.as_str());
+    if request.ranges.len() > caps::ACK_RANGES {
+        let problem = format!("has {} entries; the maximum is {}", request.ranges.len(), caps::ACK_RANGES);
+        return Err(FieldError::new("ranges", problem).with_code(Code::TooLong).into());
+    }
+    if request.detail.len() > caps::TEXT_BYTES {
+        let problem = format!("has {} bytes; the maximum is {}", request.detail.len(), caps::TEXT_BYTES);
+        return Err(FieldError::new("detail", problem).with_code(Code::TooLong).into());
+    }
+    let answer = Answer {
+        consumer,
+        receipt: api::document::consumer::receipt(request.stage, request.detail)?,
+        ranges: request.ranges.iter().map(|range| (range.first, range.last)).collect(),
+    };
+    let enforced_up_to = call.context.batches.answer(answer, instance).await?;
+    Ok(v1::AcknowledgeResponse { enforced_up_to })
+}
+
+fn is_own(caller: &Caller, request: &v1::WatchRequest) -> bool {
+    let named = || caller.consumer.as_ref().is_some_and(|own| own.as_str() == request.consumer);
+    matches!(caller.role, Role::Consumer) && !request.all && (request.consumer.is_empty() || named())
+}
+
+fn view_of(caller: &Caller, request: &v1::WatchRequest) -> Result<View, CallError> {
+    if is_own(caller, request) {
+        return Ok(View::Own(own_consumer(caller)?));
+    }
+    match (request.consumer.as_str(), request.all) {
+        ("", true) => Ok(View::Whole),
+        ("", false) => Err(FieldError::new("consumer", "is required unless `all` is set").into()),
+        (name, false) => Ok(View::Observed(api::parse("consumer", name)?)),
+        (_, true) => Err(FieldError::new("all", "cannot be combined with `consumer`").into()),
+    }
+}
+
+fn own_consumer(caller: &Caller) -> Result<ConsumerName, CallError> {
+    let unbound = || CallError::refused(Code::ConsumerBinding, "the token does not belong to a consumer");
+    caller.consumer.clone().ok_or_else(unbound)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! Long polling of the feed.
+
+use std::time::Duration;
+
+use api::v1;
+use model::{State, resource::consumer::Subscription, time::Time};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::{snapshot, view::View, watch::check_cursor};
+use crate::{consensus::shared_read::CompleteState, error::CallError, service::call::Call};
+
+#[derive(Debug, Default)]
+pub struct PollOptions {
+    pub watch: v1::WatchRequest,
+    /// How long to wait if there are no events.
+    pub wait: Duration,
+    pub limit: usize,
+    /// The reading instance, as named in the query.
+    pub instance: Option<String>,
+}
+
+pub struct PollResult {
+    pub events: Vec<v1::Event>,
+    /// The response is complete up to this revision.
+    pub up_to: u64,
+    pub at: Time,
+    pub subscription: String,
+    /// The signed form of `up_to`.
+    pub checkpoint: String,
+}
+
+pub(super) async fn poll(call: &Call, view: &View, options: PollOptions) -> Result<PollResult, CallError> {
+    let context = &call.context;
+    let _permit = call.stream_permit()?;
+    let (after, until) = (options.watch.after_revision, Instant::now() + options.wait);
+    let mut revisions = context.batches.revisions();
+    let mut complete = context.shared_read.read().await?;
+    check_cursor(after, &complete.state)?;
+    loop {
+        // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
+        revisions.borrow_and_update();
+        let (events, up_to) = next(&complete.state, view, after, options.limit)?;
+        if !events.is_empty() || Instant::now() >= until {
+            call.caller.check_alive(&context.consensus.local(), call.now())?;
+            if let (Some(consumer), false) = (view.receiver(), events.is_empty()) {
+                context.batches.deliver(consumer, up_to).await?;
+            }
+            let checkpoint = super::checkpoint::sign(&context.keys, &complete, up_to)?;
+            let subscription = digest(&view.events_in(&complete.state)?.subscription());
+            return Ok(PollResult { events, up_to, at: complete.at, subscription, checkpoint });
+        }
+        tokio::select! {
+            changed = revisions.changed() => {
+                changed.map_err(|_| CallError::ShuttingDown)?;
+                let state = context.consensus.local();
+                complete = CompleteState { at: state.now(), state };
+            }
+            () = tokio::time::sleep_until(until) => complete = context.shared_read.read().await?,
+            () = context.shutdown.cancelled() => return Err(CallError::ShuttingDown),
+        }
+    }
+}
+
+/// Returns the events after a revision, and the revision up to which they are complete.
+fn next(state: &State, view: &View, after: u64, limit: usize) -> Result<(Vec<v1::Event>, u64), CallError> {
+    let visible = view.events_in(state)?;
+    if visible.is_behind(state, after) {
+        return Err(CallError::HistoryGone { starts_after: state.history_starts_after() });
+    }
+    let mut previous = visible.last_up_to(state, after);
+    let mut events = Vec::new();
+    for event in visible.after(state, after).take(limit) {
+        events.push(visible.show(event, previous));
+        previous = event.revision;
+    }
+    let up_to = if events.len() == limit { previous } else { state.revision().max(after) };
+    Ok((events, up_to))
+}
+
+/// Returns a signed checkpoint for the last revision of a stream.
+pub(super) async fn end(call: &Call, view: &View) -> Result<v1::GetCheckpointResponse, CallError> {
+    let complete = call.context.shared_read.read().await?;
+    let state = &complete.state;
+    let revision = view.events_in(state)?.last_up_to(state, state.revision());
+    let checkpoint = super::checkpoint::sign(&call.context.keys, &complete, revision)?;
+    Ok(v1::GetCheckpointResponse { revision, checkpoint })
+}
+
+/// Returns a snapshot and the subscription's digest, for a reader that has lost its position.
+pub async fn start(call: &Call, view: &View) -> Result<(v1::Snapshot, String), CallError> {
+    let state = call.current_state().await?;
+    let subscription = view.events_in(&state)?.subscription();
+    let snapshot = snapshot::snapshot(&state, &subscription);
+    if let Some(consumer) = view.receiver() {
+        call.context.batches.deliver(consumer, snapshot.revision).await?;
+    }
+    Ok((snapshot, digest(&subscription)))
+}
+
+/// Lets a reader detect that its subscription changed between polls.
+fn digest(subscription: &Subscription) -> String {
+    let text = format!("{subscription:?}");
+    hex::encode(&Sha256::digest(text)[..8])
+}

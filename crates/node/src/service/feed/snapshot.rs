@@ -1,0 +1,34 @@
+//! Builds the snapshot for a consumer that has lost its position in the feed.
+
+use api::v1;
+use model::{
+    State,
+    resource::{consumer::Subscription, credential::VersionState},
+};
+
+/// Lists the subscribed versions that are valid or may become valid again. All other versions are invalid.
+pub fn snapshot(state: &State, subscription: &Subscription) -> v1::Snapshot {
+    let all = state.credentials();
+    let covered: Vec<_> = if subscription.all || !subscription.targets.is_empty() {
+        all.values().filter(|row| subscription.covers_credential(&row.name, &row.target)).collect()
+    } else {
+        subscription.credentials.iter().filter_map(|name| all.get(name)).collect()
+    };
+    let versions = covered.into_iter().flat_map(|row| state.versions_of(&row.name)).filter_map(|version| {
+        let standing = match version.state {
+            VersionState::Prepared | VersionState::Revoked | VersionState::Destroyed => return None,
+            VersionState::Active | VersionState::Tainted
+                if state.is_held(&version.credential, version.number) =>
+            {
+                "held"
+            }
+            VersionState::Active | VersionState::Tainted => version.state.as_str(),
+        };
+        Some(v1::VersionStanding {
+            credential: version.credential.to_string(),
+            version: version.number,
+            state: standing.to_owned(),
+        })
+    });
+    v1::Snapshot { revision: state.revision(), versions: versions.collect() }
+}

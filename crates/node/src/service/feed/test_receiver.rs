@@ -1,0 +1,114 @@
+//! A local HTTP receiver for tests of push delivery.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use model::{State, resource::consumer::Consumer};
+use provider_sdk::http::guard::Reach;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    time::timeout,
+};
+
+use crate::{service::limits::Limits, testing::Node};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug)]
+pub struct Posted {
+    pub headers: BTreeMap<String, String>,
+    pub body: String,
+}
+
+pub struct Receiver {
+    pub url: String,
+    posted: watch::Receiver<Vec<Posted>>,
+    answers: Arc<Mutex<Vec<(u16, &'static str)>>>,
+}
+
+impl Receiver {
+    pub async fn start(status: u16, body: &'static str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/hook", listener.local_addr().unwrap());
+        let (note, posted) = watch::channel(Vec::new());
+        let answers = Arc::new(Mutex::new(vec![(status, body)]));
+        let script = Arc::clone(&answers);
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let Some(request) = read(&mut stream).await else { continue };
+                let (status, body) = {
+                    let mut script = script.lock().unwrap();
+                    if script.len() > 1 { script.remove(0) } else { script[0] }
+                };
+                note.send_modify(|all| all.push(request));
+                let head =
+                    format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
+                // An aborted sender has already disconnected.
+                let _ = stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
+            }
+        });
+        Self { url, posted, answers }
+    }
+
+    /// Sends these responses in order, then repeats the last one.
+    pub fn answer_with(&self, answers: &[(u16, &'static str)]) {
+        *self.answers.lock().unwrap() = answers.to_vec();
+    }
+
+    /// Waits for at least `count` requests, and returns all received so far.
+    pub async fn posted(&self, count: usize) -> Vec<Posted> {
+        let mut posted = self.posted.clone();
+        let arrived = timeout(PATIENCE, posted.wait_for(|all| all.len() >= count)).await.is_ok();
+        let all = self.posted.borrow().clone();
+        assert!(arrived, "expected {count} requests, got {all:?}");
+        all
+    }
+}
+
+/// A node that may post to localhost.
+pub fn posting_node() -> Node {
+    let reach = Reach::new(vec!["127.0.0.0/8".parse().unwrap()]);
+    Node::start_with(Limits { reach, ..Limits::default() })
+}
+
+/// Waits until the state satisfies `condition`.
+pub(crate) async fn state(node: &Node, condition: impl Fn(&State) -> bool) -> Arc<State> {
+    let mut changes = node.context.consensus.watch();
+    let waiting = async {
+        loop {
+            changes.borrow_and_update();
+            let state = node.context.consensus.local();
+            if condition(&state) {
+                return state;
+            }
+            changes.changed().await.unwrap();
+        }
+    };
+    timeout(PATIENCE, waiting).await.unwrap()
+}
+
+/// Waits until the only consumer satisfies `condition`.
+pub async fn row(node: &Node, condition: impl Fn(&Consumer) -> bool) -> Consumer {
+    let state = state(node, |state| state.consumers().values().any(&condition)).await;
+    state.consumers().values().next().unwrap().clone()
+}
+
+async fn read(stream: &mut TcpStream) -> Option<Posted> {
+    let mut bytes = Vec::new();
+    loop {
+        stream.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
+        let whole = String::from_utf8_lossy(&bytes).into_owned();
+        let Some((head, body)) = whole.split_once("\r\n\r\n") else { continue };
+        let headers = head.lines().filter_map(|line| line.split_once(": "));
+        let headers: BTreeMap<_, _> =
+            headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        if headers["content-length"] == body.len().to_string() {
+            return Some(Posted { headers, body: body.to_owned() });
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Selects the events that a stream includes.
+
+use std::ops::Bound;
+
+use api::{document::event::to_wire, v1};
+use model::{
+    State,
+    feed::event::Event,
+    name::ConsumerName,
+    refusal::Code,
+    resource::consumer::{Consumer, Subscription},
+};
+
+use crate::error::CallError;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum View {
+    /// The caller's own consumer. Sent events count as delivered.
+    Own(ConsumerName),
+    /// A consumer to which this node pushes events. Sent events count as delivered.
+    Kept(ConsumerName),
+    /// Another consumer's stream. Sent events do not count as delivered.
+    Observed(ConsumerName),
+    Whole,
+}
+
+pub enum VisibleEvents<'a> {
+    Stream(&'a Consumer),
+    /// The state tracks what this consumer has received, and so whether it needs a snapshot.
+    Kept(&'a Consumer),
+    Whole,
+}
+
+impl View {
+    /// The consumer to whom events are delivered.
+    pub(super) const fn receiver(&self) -> Option<&ConsumerName> {
+        match self {
+            Self::Own(name) | Self::Kept(name) => Some(name),
+            Self::Observed(_) | Self::Whole => None,
+        }
+    }
+
+    pub(super) fn events_in<'a>(&self, state: &'a State) -> Result<VisibleEvents<'a>, CallError> {
+        let consumer = |name| {
+            let unknown =
+                || CallError::refused(Code::UnknownConsumer, format!("there is no consumer `{name}`"));
+            state.consumers().get(name).ok_or_else(unknown)
+        };
+        match self {
+            Self::Own(name) | Self::Observed(name) => consumer(name).map(VisibleEvents::Stream),
+            Self::Kept(name) => consumer(name).map(VisibleEvents::Kept),
+            Self::Whole => Ok(VisibleEvents::Whole),
+        }
+    }
+}
+
+impl VisibleEvents<'_> {
+    pub fn subscription(&self) -> Subscription {
+        match self {
+            Self::Stream(consumer) | Self::Kept(consumer) => consumer.subscription.clone(),
+            Self::Whole => Subscription { all: true, ..Subscription::default() },
+        }
+    }
+
+    /// Converts an event to its wire format, with the deadline that applies to this reader.
+    pub fn show(&self, event: &Event, previous: u64) -> v1::Event {
+        let wire = to_wire(event, previous);
+        match self {
+            Self::Stream(consumer) | Self::Kept(consumer) => {
+                v1::Event { deadline_ms: consumer.deadline(event).0, ..wire }
+            }
+            Self::Whole => wire,
+        }
+    }
+
+    pub fn after<'a>(&'a self, state: &'a State, cursor: u64) -> impl Iterator<Item = &'a Event> {
+        let rest = state.events().range((Bound::Excluded(cursor), Bound::Unbounded));
+        rest.map(|(_, event)| event).filter(|event| self.includes(event))
+    }
+
+    /// Returns the revision of the last event up to `cursor`, or 0 if there is none. If that event may have been pruned
+    /// from the history, returns the highest revision that it could have.
+    pub fn last_up_to(&self, state: &State, cursor: u64) -> u64 {
+        let starts_after = state.history_starts_after();
+        let pruned = if self.since() < starts_after { cursor.min(starts_after) } else { 0 };
+        let retained = state.events().range(..=cursor).rev().map(|(_, event)| event);
+        retained.filter(|event| self.includes(event)).map(|event| event.revision).next().unwrap_or(pruned)
+    }
+
+    /// Whether events after `cursor` may have been pruned from the history.
+    pub(super) fn is_behind(&self, state: &State, cursor: u64) -> bool {
+        if let Self::Kept(consumer) = self {
+            return consumer.needs_snapshot;
+        }
+        // A reader that starts from zero gets a snapshot, even if none of the pruned events concerned it.
+        let position = if cursor > 0 { cursor.max(self.since()) } else { 0 };
+        position < state.history_starts_after()
+    }
+
+    /// Events up to this revision are not part of the stream.
+    const fn since(&self) -> u64 {
+        match self {
+            Self::Stream(consumer) | Self::Kept(consumer) => consumer.since,
+            Self::Whole => 0,
+        }
+    }
+
+    fn includes(&self, event: &Event) -> bool {
+        match self {
+            Self::Stream(consumer) | Self::Kept(consumer) => consumer.is_owed(event),
+            Self::Whole => true,
+        }
+    }
+}

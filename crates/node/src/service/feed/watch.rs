@@ -1,0 +1,161 @@
+//! Streams the feed: the events after a cursor, then new events, with heartbeats in between.
+
+use std::{sync::Arc, time::Duration};
+
+use api::v1;
+use model::{State, refusal::Code};
+use tokio::time::Instant;
+use v1::watch_response::Message;
+
+use super::{
+    cursor::{Cursor, Next},
+    view::View,
+};
+use crate::{
+    consensus::shared_read::CompleteState,
+    error::CallError,
+    service::{
+        call::Call,
+        stream::{StreamEnd, StreamSender},
+    },
+};
+
+/// The pause after sending grows by this much for each open stream beyond [`FEW_STREAMS`]. Events that arrive during
+/// the pause are sent together, so that many streams do not delay a revocation.
+const PAUSE_PER_STREAM: Duration = Duration::from_millis(2);
+const FEW_STREAMS: usize = 32;
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+/// The timeout for reading the current state before a heartbeat.
+const HEARTBEAT_READ: Duration = Duration::from_secs(2);
+
+type Responses = StreamSender<v1::WatchResponse>;
+
+pub async fn follow(
+    call: Arc<Call>,
+    view: View,
+    after: u64,
+    heartbeat: Duration,
+    sender: Arc<Responses>,
+) -> Result<(), StreamEnd> {
+    let mut follower = Follower {
+        call: &call,
+        cursor: Cursor::new(view, after),
+        paused_until: Instant::now(),
+        sender: &sender,
+    };
+    follower.run(heartbeat).await.map(|never| match never {})
+}
+
+struct Follower<'a> {
+    call: &'a Call,
+    cursor: Cursor,
+    /// No event is sent before this instant.
+    paused_until: Instant,
+    sender: &'a Responses,
+}
+
+impl Follower<'_> {
+    async fn run(&mut self, heartbeat: Duration) -> Result<std::convert::Infallible, StreamEnd> {
+        let context = &self.call.context;
+        let mut revisions = context.batches.revisions();
+        // The cursor may come from a node that is ahead of this one, so check it against the current state. A cursor
+        // beyond that state belongs to another cluster.
+        let mut complete = context.shared_read.read().await.map_err(CallError::from)?;
+        check_cursor(self.cursor.revision(), &complete.state)?;
+        // The first heartbeat tells the reader that it has caught up.
+        let mut due = Instant::now();
+        loop {
+            match self.cursor.next(&complete.state)? {
+                Next::Snapshot(snapshot) => {
+                    self.send_snapshot(snapshot).await?;
+                    continue;
+                }
+                Next::Events(events) => {
+                    self.send_events(events).await?;
+                    continue;
+                }
+                Next::Nothing => {
+                    if Instant::now() >= due {
+                        self.send(Message::Heartbeat(v1::Heartbeat {
+                            revision: self.cursor.revision(),
+                            at_ms: complete.at.0,
+                        }))
+                        .await?;
+                        due = Instant::now() + heartbeat;
+                    }
+                }
+            }
+            complete = self.wait(&mut revisions, due).await?;
+        }
+    }
+
+    /// Waits for a new event or the next heartbeat, and returns the state to send from.
+    async fn wait(
+        &self,
+        revisions: &mut tokio::sync::watch::Receiver<u64>,
+        due: Instant,
+    ) -> Result<CompleteState, StreamEnd> {
+        tokio::time::sleep_until(self.paused_until).await;
+        let context = &self.call.context;
+        let local = || {
+            let state = context.consensus.local();
+            CompleteState { at: state.now(), state }
+        };
+        // Mark the revision as seen before reading the state, so that an event in between wakes the loop again.
+        if *revisions.borrow_and_update() > self.cursor.revision() {
+            return Ok(local());
+        }
+        tokio::select! {
+            changed = revisions.changed() => match changed {
+                Ok(()) => Ok(local()),
+                Err(_) => Err(CallError::ShuttingDown.into()),
+            },
+            () = tokio::time::sleep_until(due) => {
+                // Only the cluster can confirm that the state is current. A partitioned node repeats the last time that
+                // it could confirm.
+                let read = tokio::time::timeout(HEARTBEAT_READ, context.shared_read.read()).await;
+                Ok(read.ok().and_then(Result::ok).unwrap_or_else(local))
+            }
+        }
+    }
+
+    async fn send_snapshot(&mut self, snapshot: v1::Snapshot) -> Result<(), StreamEnd> {
+        let revision = snapshot.revision;
+        self.cursor.deliver(&self.call.context.batches, revision).await?;
+        self.send(Message::Snapshot(snapshot)).await?;
+        self.cursor.pass_snapshot(revision);
+        Ok(())
+    }
+
+    async fn send_events(&mut self, events: Vec<v1::Event>) -> Result<(), StreamEnd> {
+        let Some(last) = events.last().map(|event| event.revision) else { return Ok(()) };
+        let batches = &self.call.context.batches;
+        self.cursor.deliver(batches, last).await?;
+        batches.take_turn().await;
+        for event in events {
+            self.send(Message::Event(event)).await?;
+        }
+        self.cursor.pass(last);
+        self.paused_until = Instant::now() + pause_among(self.call.context.streams.open());
+        Ok(())
+    }
+
+    async fn send(&self, message: Message) -> Result<(), StreamEnd> {
+        self.sender.send(v1::WatchResponse { message: Some(message) }).await
+    }
+}
+
+/// Refuses a cursor that is ahead of the current state.
+pub(super) fn check_cursor(after: u64, current: &State) -> Result<(), CallError> {
+    let last = current.revision();
+    if after <= last {
+        return Ok(());
+    }
+    let message = format!("there is no revision {after} yet; the latest is {last}");
+    Err(CallError::refused(Code::UnknownRevision, message))
+}
+
+fn pause_among(streams: usize) -> Duration {
+    let streams = u32::try_from(streams.saturating_sub(FEW_STREAMS)).unwrap_or(u32::MAX);
+    PAUSE_PER_STREAM.saturating_mul(streams).min(MAX_PAUSE)
+}

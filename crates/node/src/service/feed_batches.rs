@@ -1,0 +1,254 @@
+//! Batches the deliveries and receipts of many consumers, and commits each batch as one log entry.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use model::{
+    State,
+    command::{Acknowledge, Answer, Command, Deliver},
+    name::ConsumerName,
+    outcome::{CommandEffect, Outcome},
+    refusal::Refusal,
+};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    consensus::{Consensus, ConsensusError},
+    error::CallError,
+};
+
+/// The maximum number of deliveries or acknowledgements in one log entry.
+const MAX_CONSUMERS: usize = 256;
+/// The maximum number of acknowledged ranges in one log entry.
+const MAX_RANGES: usize = 4 * model::caps::ACK_RANGES;
+/// The maximum number of deliveries or acknowledgements that wait for the next entry.
+const QUEUE: usize = 1_024;
+/// The maximum number of streams that start sending at once, so that other calls can run in between.
+const TURNS: usize = 8;
+
+pub struct FeedBatches {
+    consensus: Arc<dyn Consensus>,
+    linger: Duration,
+    deliveries: Queue<PendingDelivery>,
+    answers: Queue<PendingAnswer>,
+    revisions: watch::Sender<u64>,
+    turns: Semaphore,
+}
+
+struct Queue<T> {
+    sender: mpsc::Sender<T>,
+    receiver: Mutex<mpsc::Receiver<T>>,
+}
+
+impl<T> Queue<T> {
+    fn new() -> Self {
+        let (sender, receiver) = mpsc::channel(QUEUE);
+        Self { sender, receiver: Mutex::new(receiver) }
+    }
+}
+
+struct PendingDelivery {
+    consumer: ConsumerName,
+    upto: u64,
+    done: oneshot::Sender<Result<(), CallError>>,
+}
+
+struct PendingAnswer {
+    answer: Answer,
+    /// The consumer instance that acknowledges; empty if the request names none.
+    instance: String,
+    done: oneshot::Sender<Result<u64, CallError>>,
+}
+
+impl FeedBatches {
+    pub fn new(consensus: Arc<dyn Consensus>, linger: Duration) -> Self {
+        let revisions = watch::Sender::new(consensus.local().revision());
+        Self {
+            consensus,
+            linger,
+            deliveries: Queue::new(),
+            answers: Queue::new(),
+            revisions,
+            turns: Semaphore::new(TURNS),
+        }
+    }
+
+    /// Watches the feed revision, which changes only when a new event is committed.
+    pub fn revisions(&self) -> watch::Receiver<u64> {
+        self.revisions.subscribe()
+    }
+
+    /// Waits until this stream may send events. The permit is released before sending, so that a slow reader does not
+    /// delay other streams.
+    pub(crate) async fn take_turn(&self) {
+        let _turn = self.turns.acquire().await;
+        // Lets other ready tasks run first.
+        tokio::task::yield_now().await;
+    }
+
+    /// Commits that `consumer` is about to be sent everything up to `upto`.
+    pub async fn deliver(&self, consumer: &ConsumerName, upto: u64) -> Result<(), CallError> {
+        let delivered = self.consensus.local().consumers().get(consumer).map_or(0, |row| row.delivered);
+        if upto <= delivered {
+            return Ok(());
+        }
+        let (done, result) = oneshot::channel();
+        let delivery = PendingDelivery { consumer: consumer.clone(), upto, done };
+        self.deliveries.sender.send(delivery).await.map_err(|_| CallError::ShuttingDown)?;
+        result.await.unwrap_or(Err(CallError::ShuttingDown))
+    }
+
+    /// Commits an acknowledgement. Returns the revision up to which the consumer has enforced every event.
+    pub async fn answer(&self, answer: Answer, instance: String) -> Result<u64, CallError> {
+        let (done, result) = oneshot::channel();
+        self.answers
+            .sender
+            .send(PendingAnswer { answer, instance, done })
+            .await
+            .map_err(|_| CallError::ShuttingDown)?;
+        result.await.unwrap_or(Err(CallError::ShuttingDown))
+    }
+
+    /// Commits batches until `shutdown`. The batch in progress is still committed; later submissions fail.
+    pub async fn run(&self, shutdown: &CancellationToken) {
+        tokio::join!(
+            self.commit_deliveries(shutdown),
+            self.commit_answers(shutdown),
+            shutdown.run_until_cancelled(self.follow_revisions()),
+        );
+    }
+
+    /// Does not wait after a batch of one, so that a few consumers get low latency and many get batching.
+    const fn linger(&self, last_batch_len: usize) -> Duration {
+        if last_batch_len <= 1 { Duration::ZERO } else { self.linger }
+    }
+
+    async fn commit_deliveries(&self, shutdown: &CancellationToken) {
+        let mut receiver = self.deliveries.receiver.lock().await;
+        let mut last_batch_len = 0;
+        while let Some(batch) = gather(&mut receiver, self.linger(last_batch_len), shutdown).await {
+            last_batch_len = batch.len();
+            let mut upto = BTreeMap::new();
+            for delivery in &batch {
+                let highest = upto.entry(delivery.consumer.clone()).or_insert(0);
+                *highest = delivery.upto.max(*highest);
+            }
+            let result = self.deliver_all(&upto).await;
+            for PendingDelivery { consumer, upto, done } in batch {
+                // One of the consumers may have been removed. Committing each separately lets the others succeed.
+                let result = match &result {
+                    Err(CallError::RefusedByModel(_)) => {
+                        self.deliver_all(&BTreeMap::from([(consumer, upto)])).await
+                    }
+                    other => other.clone(),
+                };
+                let _ = done.send(result);
+            }
+        }
+    }
+
+    async fn deliver_all(&self, upto: &BTreeMap<ConsumerName, u64>) -> Result<(), CallError> {
+        let outcome = self.propose(Deliver { upto: upto.clone() }.into()).await?;
+        outcome.map(drop).map_err(CallError::RefusedByModel)
+    }
+
+    async fn commit_answers(&self, shutdown: &CancellationToken) {
+        let mut receiver = self.answers.receiver.lock().await;
+        let mut last_batch_len = 0;
+        while let Some(batch) = gather(&mut receiver, self.linger(last_batch_len), shutdown).await {
+            last_batch_len = batch.len();
+            let mut rest = batch.into_iter().peekable();
+            while rest.peek().is_some() {
+                let mut ranges = 0;
+                let chunk: Vec<_> = std::iter::from_fn(|| {
+                    let next =
+                        rest.next_if(|next| ranges == 0 || ranges + next.answer.ranges.len() <= MAX_RANGES)?;
+                    ranges += next.answer.ranges.len().max(1);
+                    Some(next)
+                })
+                .collect();
+                self.answer_all(chunk).await;
+            }
+        }
+    }
+
+    async fn answer_all(&self, batch: Vec<PendingAnswer>) {
+        let answers = batch.iter().map(|pending| pending.answer.clone()).collect();
+        let mut instances: Vec<String> = batch.iter().map(|pending| pending.instance.clone()).collect();
+        if instances.iter().all(String::is_empty) {
+            instances.clear();
+        }
+        let command = Acknowledge { answers, instances }.into();
+        let mut refused = match self.propose(command).await.map_err(CallError::Consensus) {
+            Ok(Ok(CommandEffect::Answered { refused })) => {
+                refused.into_iter().collect::<BTreeMap<u32, Refusal>>()
+            }
+            Ok(Ok(other)) => return fail_all(batch, &CallError::unexpected(&other)),
+            Ok(Err(refusal)) => return fail_all(batch, &CallError::RefusedByModel(refusal)),
+            Err(error) => return fail_all(batch, &error),
+        };
+        // A proposal returns after this node has applied it, so the cursors include these acknowledgements.
+        let state = self.consensus.local();
+        for (index, PendingAnswer { answer, done, .. }) in (0..).zip(batch) {
+            let result = match refused.remove(&index) {
+                Some(refusal) => Err(CallError::RefusedByModel(refusal)),
+                None => Ok(enforced_up_to(&state, &answer.consumer)),
+            };
+            let _ = done.send(result);
+        }
+    }
+
+    async fn propose(&self, command: Command) -> Result<Outcome, ConsensusError> {
+        let actor = self.consensus.view().node.to_string();
+        self.consensus.propose(actor, command).await
+    }
+
+    async fn follow_revisions(&self) {
+        let mut progress = self.consensus.watch();
+        loop {
+            progress.borrow_and_update();
+            let revision = self.consensus.local().revision();
+            self.revisions.send_if_modified(|last| std::mem::replace(last, revision) != revision);
+            if progress.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Waits for the first item and adds those that arrive within `linger`. Returns `None` after `shutdown`; the
+/// submitters of dropped items then learn that nothing was proposed.
+async fn gather<T>(
+    receiver: &mut mpsc::Receiver<T>,
+    linger: Duration,
+    shutdown: &CancellationToken,
+) -> Option<Vec<T>> {
+    let mut batch = Vec::new();
+    let gathering = async {
+        receiver.recv_many(&mut batch, MAX_CONSUMERS).await;
+        if batch.len() < MAX_CONSUMERS && !linger.is_zero() {
+            tokio::time::sleep(linger).await;
+        }
+        while batch.len() < MAX_CONSUMERS
+            && let Ok(next) = receiver.try_recv()
+        {
+            batch.push(next);
+        }
+    };
+    if shutdown.run_until_cancelled(gathering).await.is_some() && !batch.is_empty() {
+        return Some(batch);
+    }
+    receiver.close();
+    while receiver.try_recv().is_ok() {}
+    None
+}
+
+fn fail_all(batch: Vec<PendingAnswer>, error: &CallError) {
+    for PendingAnswer { done, .. } in batch {
+        let _ = done.send(Err(error.clone()));
+    }
+}
+
+fn enforced_up_to(state: &State, consumer: &ConsumerName) -> u64 {
+    state.consumers().get(consumer).map_or(0, |row| row.enforced.cursor())
+}

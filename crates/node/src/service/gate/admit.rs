@@ -1,0 +1,237 @@
+//! Admits a workload at a gate. Commands are proposed with the workload's own token, which the gate never sees.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use api::{FieldError, v1};
+use model::{
+    State,
+    access::token::EXCHANGED,
+    caps,
+    command::{AdmitCaller, EnterStep, IssueLease},
+    name::{ConsumerName, IdentityName},
+    process::task::{Task, TaskLogin},
+    refusal::Code,
+    time::Span,
+};
+
+use super::{own_gate, review::gate_identity};
+use crate::{
+    error::CallError,
+    service::{
+        admin::lease::lend,
+        call::Call,
+        exchange::workload::{
+            at_gate,
+            at_gate::{Proof, Proven},
+        },
+        policy_evaluator::proof_word,
+    },
+};
+
+/// The maximum number of logins listed in a refusal.
+const NAMED: usize = 5;
+
+/// A validated admission request.
+struct Wanted {
+    gate: ConsumerName,
+    listener: String,
+    task: String,
+    login: Option<TaskLogin>,
+    address: IpAddr,
+    /// Never empty.
+    identities: Vec<String>,
+}
+
+pub(super) async fn admit(call: &Call, request: v1::AdmitRequest) -> Result<v1::AdmitResponse, CallError> {
+    let state = call.current_state().await?;
+    let admission = Wanted::read(&state, own_gate(call, &state)?, &request)?;
+    call.note_object("consumer", admission.gate.as_str());
+    if admission.login.is_some() {
+        check_unsuspended(&state, &admission.gate)?;
+    }
+    let proof = Proof::read(request.token, request.certificates)?;
+    let proven = at_gate::prove(call, &state, &proof, &admission.identities, admission.address).await?;
+    let workload = call.in_place_of(proven.caller.clone(), admission.address.to_string());
+    let lease = let_in(&workload, &admission, &proven.identity).await.map_err(of_the_caller)?;
+    Ok(response(call, &admission, proven, lease))
+}
+
+impl Wanted {
+    fn read(state: &State, gate: ConsumerName, request: &v1::AdmitRequest) -> Result<Self, CallError> {
+        check_name("task", &request.task, caps::GATE_TASK_BYTES)?;
+        check_name("listener", &request.listener, caps::NAME_BYTES)?;
+        if request.identities.len() > caps::LIST {
+            return Err(
+                FieldError::new("identities", format!("must have at most {} entries", caps::LIST)).into()
+            );
+        }
+        let address: IpAddr =
+            request.address.parse().map_err(|_| FieldError::new("address", "is not an IP address"))?;
+        let (login, identities) = if request.target.is_empty() && request.role.is_empty() {
+            (None, request.identities.clone())
+        } else {
+            check_name("role", &request.role, caps::TEXT_BYTES)?;
+            let login =
+                TaskLogin { target: api::parse("target", &request.target)?, role: request.role.clone() };
+            let identities = entrusted(state, &gate, &login, &request.identities)?;
+            (Some(login), identities)
+        };
+        if identities.is_empty() {
+            return Err(
+                FieldError::new("identities", "must list the identities that the listener accepts").into()
+            );
+        }
+        let (listener, task) = (request.listener.clone(), request.task.clone());
+        Ok(Self { gate, listener, task, login, address: address.to_canonical(), identities })
+    }
+}
+
+pub(super) fn check_name(field: &str, name: &str, max_bytes: usize) -> Result<(), FieldError> {
+    if name.trim().is_empty() || name.len() > max_bytes || name.contains(char::is_control) {
+        return Err(FieldError::new(field, format!("use 1 to {max_bytes} bytes of printable characters")));
+    }
+    api::check_no_token(field, name)
+}
+
+/// Returns the identities to which templates issue the login through this gate. Proofs of other identities are ignored,
+/// because a certificate is public and only the gate has verified that the caller holds its key.
+fn entrusted(
+    state: &State,
+    gate: &ConsumerName,
+    login: &TaskLogin,
+    listener_identities: &[String],
+) -> Result<Vec<String>, CallError> {
+    let TaskLogin { target, role } = login;
+    let templates = state.templates().values();
+    let matching =
+        templates.filter(|row| row.target == *target && row.role == *role && row.gates.contains(gate));
+    let names = matching.flat_map(|row| &row.identities).map(ToString::to_string);
+    let names: Vec<String> =
+        names.filter(|name| listener_identities.is_empty() || listener_identities.contains(name)).collect();
+    if names.is_empty() {
+        let recipients = if listener_identities.is_empty() { "" } else { " to an identity of this listener" };
+        let message = format!(
+            "no template issues `{target}/{role}`{recipients} with `gates: [{gate}]`; {}",
+            lent_to(state, gate)
+        );
+        return Err(CallError::refused(Code::NotLeased, message));
+    }
+    Ok(names)
+}
+
+/// Describes the logins that templates issue through the gate, for a refusal.
+fn lent_to(state: &State, gate: &ConsumerName) -> String {
+    let templates = state.templates().values().filter(|row| row.gates.contains(gate));
+    let logins: BTreeSet<String> = templates.map(|row| format!("`{}/{}`", row.target, row.role)).collect();
+    if logins.is_empty() {
+        return "no template issues a login through this gate".to_owned();
+    }
+    let more = if logins.len() > NAMED { " and more" } else { "" };
+    let named: Vec<String> = logins.into_iter().take(NAMED).collect();
+    format!("this gate can use {}{more}", named.join(", "))
+}
+
+fn check_unsuspended(state: &State, gate: &ConsumerName) -> Result<(), CallError> {
+    let Some(event) = state.consumers().get(gate).and_then(|row| state.suspended_for(row, state.now()))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "gate `{gate}` did not enforce revision {} in time, and gets no lease until it does",
+        event.revision
+    );
+    Err(CallError::refused(Code::ConsumerSuspended, message))
+}
+
+/// Commits the admission. Returns the lease if the request names a login.
+async fn let_in(
+    workload: &Call,
+    admission: &Wanted,
+    identity: &IdentityName,
+) -> Result<Option<v1::IssueLeaseResponse>, CallError> {
+    let (gate, identity, task) = (admission.gate.clone(), identity.clone(), admission.task.clone());
+    let from = workload.address.clone();
+    let Some(login) = &admission.login else {
+        workload
+            .propose(AdmitCaller { gate, listener: admission.listener.clone(), identity, task, from })
+            .await?;
+        return Ok(None);
+    };
+    if let Some(first) = first_step(&workload.local_state(), &identity, &task, login) {
+        workload.propose(first).await?;
+    }
+    let TaskLogin { target, role } = login.clone();
+    let lease = IssueLease {
+        identity,
+        target,
+        role,
+        task,
+        step: String::new(),
+        ttl: Span(0),
+        from,
+        gate: Some(gate),
+    };
+    lend(workload, lease).await.map(Some)
+}
+
+/// A workload that connects only to its gate cannot enter a step, so the first step is entered on its behalf.
+fn first_step(state: &State, identity: &IdentityName, task: &str, login: &TaskLogin) -> Option<EnterStep> {
+    let task = with_steps(state, task).filter(|task| task.identity == *identity && task.entered == 0)?;
+    let step = task.steps.first().filter(|step| step.logins.contains(login))?;
+    Some(EnterStep { task: task.name.clone(), step: step.name.clone() })
+}
+
+fn with_steps<'a>(state: &'a State, task: &str) -> Option<&'a Task> {
+    state.tasks().get(&task.parse().ok()?)
+}
+
+/// Reports the workload's dead token as an invalid proof, so that the gate does not mistake it for its own token.
+fn of_the_caller(error: CallError) -> CallError {
+    if let CallError::Refused(refusal) = &error
+        && refusal.code == Code::TokenDead
+    {
+        return CallError::refused(Code::InvalidProof, refusal.message.clone());
+    }
+    error
+}
+
+fn response(
+    call: &Call,
+    admission: &Wanted,
+    proven: Proven,
+    issued: Option<v1::IssueLeaseResponse>,
+) -> v1::AdmitResponse {
+    let state = call.local_state();
+    let task = with_steps(&state, &admission.task);
+    let issued = issued.unwrap_or_default();
+    let target = admission.login.as_ref().and_then(|login| state.targets().get(&login.target));
+    let root = state.declared_root(&proven.identity, &admission.task);
+    let used = state.limit_use(&proven.identity, &admission.task, call.now());
+    let (identity, limited_task, started) = state.limit_key(&proven.identity, &admission.task);
+    v1::AdmitResponse {
+        session: Some(v1::GateSession {
+            id: 0,
+            identity: proven.identity.to_string(),
+            task: admission.task.clone(),
+            lease: issued.id,
+            token: proven.token,
+            certificate: proven.serial,
+            admitted_ms: state.now().0,
+        }),
+        identity: Some(gate_identity(&state, &proven.identity)),
+        step: root.or(task).map(Task::step_name).unwrap_or_default().to_owned(),
+        root_task: root.map(|root| root.name.to_string()).unwrap_or_default(),
+        on_behalf_of: task.map(|task| task.on_behalf_of.clone()).unwrap_or_default(),
+        proof: proof_word(proven.caller.token.as_str().starts_with(EXCHANGED)).to_owned(),
+        username: issued.username,
+        password: issued.password,
+        connection: target.map(crate::service::admin::secret::address_for_gate).unwrap_or_default(),
+        expires_ms: issued.expires_ms,
+        provider: target.map(|row| row.provider.clone()).unwrap_or_default(),
+        limit_key: format!("{identity}/{}/{limited_task}", started.0),
+        used_rows: used.rows,
+        used_bytes: used.bytes,
+        used_requests: used.requests,
+        proof_expires_ms: proven.expires.map_or(0, |at| at.0),
+    }
+}

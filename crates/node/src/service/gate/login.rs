@@ -1,0 +1,46 @@
+//! Gives a gate the login that a rotation is replacing, as a fallback if the new login fails for its callers.
+
+use std::sync::Arc;
+
+use api::v1::{
+    self,
+    gate_login_service_server::{GateLoginService, GateLoginServiceServer},
+};
+use tonic::{Request, Response, Status};
+
+use super::{Service, own_gate};
+use crate::{
+    auth::permission::Action,
+    error::CallError,
+    service::{admin::secret, call::Call, context::ServiceContext},
+};
+
+impl Service {
+    pub fn mount_logins(context: Arc<ServiceContext>) -> GateLoginServiceServer<Self> {
+        GateLoginServiceServer::new(Self { context }).max_decoding_message_size(api::REQUEST_BYTES)
+    }
+}
+
+#[tonic::async_trait]
+impl GateLoginService for Service {
+    async fn get_previous_login(
+        &self,
+        request: Request<v1::GetPreviousLoginRequest>,
+    ) -> Result<Response<v1::GetPreviousLoginResponse>, Status> {
+        let call = self.context.authorize(&request, Action::RunGate).await?;
+        call.respond(previous_login(&call, &request.into_inner().credential).await)
+    }
+}
+
+async fn previous_login(call: &Call, name: &str) -> Result<v1::GetPreviousLoginResponse, CallError> {
+    call.note_object("credential", name);
+    let state = call.current_state().await?;
+    own_gate(call, &state)?;
+    let credential = secret::find(&state, &call.caller, &api::parse("credential", name)?)?;
+    let Some(version) = state.replaced_version_of(credential) else {
+        return Ok(v1::GetPreviousLoginResponse::default());
+    };
+    let v1::GetSecretResponse { version, username, password, .. } =
+        secret::read(call, &state, credential, version).await?;
+    Ok(v1::GetPreviousLoginResponse { version, username, password })
+}

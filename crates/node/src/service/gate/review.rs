@@ -1,0 +1,194 @@
+//! Tells a gate which sessions to close. Gates call this several times a second, so it only looks up rows, and commits
+//! only the changes in the gate's reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{FieldError, document::grant::end_reason, v1};
+use model::{
+    State,
+    access::certificate::Serial,
+    caps,
+    level::Level,
+    name::{ConsumerName, GrantId, IdentityName},
+    process::grant::GrantEnd,
+    resource::credential::Credential,
+    time::Time,
+};
+
+use super::{own_gate, reports::Reports};
+use crate::{
+    error::CallError,
+    pace::Pace,
+    reconcile::task::target_of,
+    service::{admin::secret::address_for_gate, call::Call, policy_evaluator},
+};
+
+/// Why a gate must close a session. The message is sent to the gate.
+#[derive(Debug, thiserror::Error)]
+enum SessionReviewError {
+    #[error("the session is no longer on record at the cluster")]
+    UnknownSession,
+    #[error("gate `{gate}` has no credential of identity `{identity}` any more")]
+    NoCredential { gate: ConsumerName, identity: IdentityName },
+    #[error("identity `{0}` is locked")]
+    IdentityLocked(IdentityName),
+    #[error("{reason}")]
+    AdmissionEnded { reason: String },
+    #[error("{id} is over: {reason}")]
+    LeaseEnded { id: GrantId, reason: String },
+    #[error("the token has expired or was revoked")]
+    TokenInvalid,
+    #[error("certificate {0} was revoked")]
+    CertificateRevoked(Serial),
+}
+
+struct Review<'a> {
+    state: &'a State,
+    gate: &'a ConsumerName,
+    now: Time,
+    /// The identities of the credentials that the gate uses and may read.
+    of_credentials: BTreeSet<IdentityName>,
+}
+
+pub(super) async fn review(call: &Call, request: v1::ReviewRequest) -> Result<v1::ReviewResponse, CallError> {
+    let state = call.current_state().await?;
+    let gate = own_gate(call, &state)?;
+    check_count("sessions", request.sessions.len(), caps::GATE_SESSIONS)?;
+    check_count("credentials", request.credentials.len(), caps::LIST)?;
+    let reports = Reports::read(&state, &gate, &request)?;
+    let state = reports.commit(call, state).await;
+    let credentials: Vec<&Credential> =
+        request.credentials.iter().filter_map(|name| covered(&state, &gate, name)).collect();
+    let of_credentials = credentials.iter().map(|row| row.identity.clone()).collect();
+    let review = Review { state: &state, gate: &gate, now: call.now().max(state.now()), of_credentials };
+    let (mut identities, mut ended) = (review.of_credentials.clone(), BTreeMap::new());
+    let mut pace = Pace::new();
+    for session in &request.sessions {
+        match review.check(session) {
+            Ok(identity) => drop(identities.insert(identity)),
+            Err(error) => drop(ended.insert(session.id, error.to_string())),
+        }
+        pace.part_done().await;
+    }
+    // Use a digest of the policy texts, because a counter could repeat after a restore.
+    let policy_version = state.policies().digest().to_string();
+    let mut policies = BTreeMap::new();
+    if policy_version != request.policy_version {
+        policies.extend(state.policies().values().map(|row| (row.name.to_string(), row.text.clone())));
+    }
+    Ok(v1::ReviewResponse {
+        gate: gate.to_string(),
+        policy_version,
+        policies,
+        identities: identities.iter().map(|name| gate_identity(&state, name)).collect(),
+        credentials: credentials.iter().map(|row| gate_credential(&state, row)).collect(),
+        ended,
+        now_ms: review.now.0,
+        ended_passwords: reports.ended_passwords(&state),
+        tracks_passwords: state.level() >= Level::FOURTH,
+        used_elsewhere: reports.used_elsewhere(&state, review.now),
+    })
+}
+
+pub(super) fn check_count(field: &str, count: usize, max: usize) -> Result<(), FieldError> {
+    if count > max {
+        Err(FieldError::new(field, format!("has {count} entries; the maximum is {max}")))
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn covered<'a>(state: &'a State, gate: &ConsumerName, name: &str) -> Option<&'a Credential> {
+    let row = state.credentials().get(&name.parse().ok()?).filter(|row| row.access_for.is_none())?;
+    state.consumers().get(gate)?.subscription.covers_credential(&row.name, &row.target).then_some(row)
+}
+
+impl Review<'_> {
+    /// Returns the identity of a session that may continue. The gate's claims count only if the state confirms them.
+    fn check(&self, session: &v1::GateSession) -> Result<IdentityName, SessionReviewError> {
+        let identity: IdentityName =
+            session.identity.parse().map_err(|_| SessionReviewError::UnknownSession)?;
+        if session.admitted_ms == 0 {
+            self.check_fixed_password(&identity)?;
+        } else if session.lease.is_empty() {
+            let key = (identity.clone(), session.task.clone(), self.gate.clone());
+            if let Some(reason) = self.state.end_of_caller(&key, Time(session.admitted_ms), self.now) {
+                return Err(SessionReviewError::AdmissionEnded { reason });
+            }
+        } else {
+            let id: GrantId = session.lease.parse().map_err(|_| SessionReviewError::UnknownSession)?;
+            self.check_lease(&identity, id)?;
+        }
+        self.check_proof(&identity, session)?;
+        Ok(identity)
+    }
+
+    fn check_fixed_password(&self, identity: &IdentityName) -> Result<(), SessionReviewError> {
+        if !self.of_credentials.contains(identity) {
+            return Err(SessionReviewError::NoCredential {
+                gate: self.gate.clone(),
+                identity: identity.clone(),
+            });
+        }
+        if self.state.is_locked(identity) {
+            return Err(SessionReviewError::IdentityLocked(identity.clone()));
+        }
+        Ok(())
+    }
+
+    fn check_lease(&self, identity: &IdentityName, id: GrantId) -> Result<(), SessionReviewError> {
+        let row = self.state.grants().get(&id).filter(|_| self.state.gate_of(id) == Some(self.gate));
+        let row = row.filter(|row| row.lease.as_ref().is_some_and(|lease| lease.identity == *identity));
+        let row = row.ok_or(SessionReviewError::UnknownSession)?;
+        match &row.ended {
+            Some((GrantEnd::Revoked, _)) if self.state.is_locked(identity) => {
+                Err(SessionReviewError::IdentityLocked(identity.clone()))
+            }
+            Some((end, _)) => Err(SessionReviewError::LeaseEnded { id, reason: end_reason(end) }),
+            None if row.expires.is_some_and(|end| self.now < end) => Ok(()),
+            None => Err(SessionReviewError::LeaseEnded { id, reason: end_reason(&GrantEnd::Expired) }),
+        }
+    }
+
+    fn check_proof(
+        &self,
+        identity: &IdentityName,
+        session: &v1::GateSession,
+    ) -> Result<(), SessionReviewError> {
+        if !session.token.is_empty() {
+            let token = session.token.parse().ok().and_then(|name| self.state.tokens().get(&name));
+            if !token.is_some_and(|row| row.identity.as_ref() == Some(identity) && row.is_live(self.now)) {
+                return Err(SessionReviewError::TokenInvalid);
+            }
+        }
+        if !session.certificate.is_empty() {
+            let row =
+                session.certificate.parse().ok().and_then(|serial| self.state.certificates().get(&serial));
+            if let Some(row) = row.filter(|row| row.revoked.is_some()) {
+                return Err(SessionReviewError::CertificateRevoked(row.serial.clone()));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn gate_identity(state: &State, name: &IdentityName) -> v1::GateIdentity {
+    let attributes = policy_evaluator::identity(state, name).attributes.into_iter();
+    v1::GateIdentity {
+        name: name.to_string(),
+        attributes: attributes.filter_map(|(name, value)| Some((name, value.as_str()?.to_owned()))).collect(),
+        locked: state.is_locked(name),
+    }
+}
+
+fn gate_credential(state: &State, row: &Credential) -> v1::GateCredential {
+    v1::GateCredential {
+        name: row.name.to_string(),
+        identity: row.identity.to_string(),
+        target: row.target.to_string(),
+        provider: state.targets().get(&row.target).map(|target| target.provider.clone()).unwrap_or_default(),
+        strategy: row.strategy.as_str().to_owned(),
+        connection: target_of(state, row).map(|target| address_for_gate(&target)).unwrap_or_default(),
+        overdue_versions: state.overdue_versions_of(row).to_vec(),
+    }
+}

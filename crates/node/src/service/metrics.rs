@@ -1,0 +1,382 @@
+//! A node's metrics in OpenMetrics format. They are computed on each request, so they are never stale.
+
+use std::{collections::BTreeSet, fs, sync::atomic::AtomicU64, time::Duration};
+
+use cluster::{Admission, Status};
+use model::{
+    State,
+    finding::Kind,
+    process::{attempt::Job, grant::GrantStage, rotation::Stage},
+    time::{Span, Time},
+};
+use prometheus_client::{
+    encoding::text::encode,
+    metrics::{family::Family, gauge::Gauge},
+    registry::Registry,
+};
+
+use crate::{
+    consensus::readiness,
+    pace::aside,
+    service::{
+        admin::{finding, status},
+        call::Call,
+        limits::Load,
+    },
+};
+
+type Value = Gauge<f64, AtomicU64>;
+
+pub fn of_node(call: &Call, status: &Status) -> String {
+    let context = &call.context;
+    let (state, now, load) = (call.local_state(), call.now(), context.load());
+    let tls = (context.tls.expires(), context.tls.lifetime());
+    let found = finding::current(call, &state, Kind::ALL);
+    aside(|| render(status, context.shutdown.is_cancelled(), &state, now, &load, &found, tls))
+}
+
+fn render(
+    status: &Status,
+    is_stopping: bool,
+    state: &State,
+    now: Time,
+    load: &Load,
+    found: &[api::v1::Finding],
+    (client_certificate_expires, certificate_lifetime): (Option<Time>, Span),
+) -> String {
+    let mut registry = Registry::default();
+    let resident = resident_bytes().unwrap_or_default();
+    // Generic process dashboards expect this name without a prefix. It is exported with our prefix too.
+    Metrics(&mut registry).set("process_resident_memory_bytes", "Resident memory of this process", resident);
+    let mut metrics = Metrics(registry.sub_registry_with_prefix("revolve"));
+    metrics.set("process_resident_memory_bytes", "Resident memory of this process", resident);
+    let version = [(crate::version::current().to_owned(), 1)];
+    metrics.set_each("build_info", "The version of this binary", "version", version);
+    let ready = readiness::unready(status, is_stopping).is_empty();
+    metrics.set("ready", "Whether this node is ready, as reported by /readyz", ready.into());
+    raft(&mut metrics, status);
+    storage(&mut metrics, status);
+    service_load(&mut metrics, load);
+    certificates(&mut metrics, now, status.certificate_expires, client_certificate_expires);
+    let help = "Lifetime of the certificates that this node issues to itself";
+    metrics.set("certificate_lifetime_seconds", help, certificate_lifetime.0 / 1_000);
+    resources(&mut metrics, state, now);
+    jobs(&mut metrics, state, now);
+    consumers(&mut metrics, state, now);
+    findings(&mut metrics, found);
+    keys(&mut metrics, state);
+    let mut text = String::new();
+    encode(&mut text, &registry).expect("writing to a string cannot fail");
+    text
+}
+
+struct Metrics<'a>(&'a mut Registry);
+
+impl Metrics<'_> {
+    #[expect(clippy::cast_precision_loss, reason = "OpenMetrics counts in floating point")]
+    fn set(&mut self, name: &str, help: &str, value: u64) {
+        self.set_float(name, help, value as f64);
+    }
+
+    fn set_float(&mut self, name: &str, help: &str, value: f64) {
+        let gauge = Value::default();
+        gauge.set(value);
+        self.0.register(name, help, gauge);
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "OpenMetrics counts in floating point")]
+    fn set_each(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: impl IntoIterator<Item = (String, u64)>,
+    ) {
+        self.set_floats(
+            name,
+            help,
+            label,
+            values.into_iter().map(|(label_value, value)| (label_value, value as f64)),
+        );
+    }
+
+    fn set_floats(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        values: impl IntoIterator<Item = (String, f64)>,
+    ) {
+        let family = Family::<Vec<(String, String)>, Value>::default();
+        for (label_value, value) in values {
+            family.get_or_create(&vec![(label.to_owned(), label_value)]).set(value);
+        }
+        self.0.register(name, help, family);
+    }
+}
+
+fn findings(metrics: &mut Metrics, found: &[api::v1::Finding]) {
+    let count = |kind: Kind| found.iter().filter(|it| it.kind == kind.as_str()).count();
+    let help = "Findings about machine identities and break-glass; at most 51 per kind";
+    metrics.set_each(
+        "findings",
+        help,
+        "kind",
+        Kind::OF_IDENTITIES.map(|kind| (kind.to_string(), to_u64(count(kind)))),
+    );
+    let family = Family::<[(&str, &str); 2], Gauge>::default();
+    for kind in Kind::ALL {
+        family
+            .get_or_create(&[("kind", kind.as_str()), ("severity", kind.severity().as_str())])
+            .set(to_u64(count(kind)).cast_signed());
+    }
+    metrics.0.register("findings_open", "All findings; at most 51 per kind", family);
+}
+
+fn raft(metrics: &mut Metrics, status: &Status) {
+    metrics.set("raft_term", "The current Raft term", status.term);
+    metrics.set("raft_is_leader", "Whether this node is the leader", status.is_leader.into());
+    metrics.set("raft_has_leader", "Whether this node knows a leader", status.leader.is_some().into());
+    metrics.set("raft_voters", "Number of voters", to_u64(status.voters.len()));
+    metrics.set("raft_voters_changing", "Whether a change of voters is in progress", status.changing.into());
+    metrics.set("raft_log_last_index", "The last entry in the log", status.last_log.unwrap_or_default());
+    let committed = status.committed.unwrap_or_default();
+    metrics.set("raft_log_committed_index", "The last entry known to be committed", committed);
+    metrics.set("raft_log_applied_index", "The last entry applied", status.applied.unwrap_or_default());
+    metrics.set("raft_log_purged_index", "The last entry purged", status.purged.unwrap_or_default());
+    metrics.set(
+        "raft_snapshot_index",
+        "The last entry in the newest snapshot",
+        status.snapshot.unwrap_or_default(),
+    );
+    metrics.set(
+        "raft_snapshot_frames_received",
+        "Snapshot frames received from other nodes since startup",
+        status.snapshot_frames,
+    );
+    let peers = || status.peers.iter();
+    let reachable = peers().map(|(node, peer)| (node.to_string(), peer.reachable.into()));
+    metrics.set_each("raft_peer_reachable", "Whether the leader can reach the node", "node", reachable);
+    let last = status.last_log.unwrap_or_default();
+    let lag = peers().map(|(node, peer)| {
+        (node.to_string(), peer.matched.map_or(last, |matched| last.saturating_sub(matched)))
+    });
+    metrics.set_each("raft_peer_lag_entries", "Entries that the leader has and the node lacks", "node", lag);
+}
+
+fn storage(metrics: &mut Metrics, status: &Status) {
+    let admitted = status.admission == Admission::Admitted;
+    metrics.set(
+        "storage_admitted",
+        "Whether this node's storage is admitted to the cluster",
+        admitted.into(),
+    );
+    metrics.set("storage_full", "Whether the disk is full and new writes are refused", status.full.into());
+    metrics.set("storage_free_bytes", "Free space on this node's disk", status.room);
+    let help = "Whether this node could find its cluster again if its disk were replaced";
+    metrics.set("members_kept", help, status.members_kept.into());
+    let off = Duration::from_millis(status.clock_off.unwrap_or_default().unsigned_abs()).as_secs_f64();
+    metrics.set_float(
+        "clock_off_seconds",
+        "Offset of the wall clock while this node does not follow it",
+        off,
+    );
+    let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+    metrics.set("process_open_fds", "Open file descriptors of this process", to_u64(open));
+}
+
+fn service_load(metrics: &mut Metrics, load: &Load) {
+    metrics.set("calls_looking", "Read-only calls in progress", to_u64(load.reads));
+    metrics.set("calls_changing", "All other calls in progress", to_u64(load.writes));
+    metrics.set("calls_waiting", "Calls waiting for a concurrency slot", to_u64(load.waiting));
+    metrics.set("streams_open", "Open streams", to_u64(load.streams));
+}
+
+fn certificates(metrics: &mut Metrics, now: Time, peer: Time, client: Option<Time>) {
+    let expiries = [("peer", Some(peer)), ("client", client)];
+    let left =
+        expiries.into_iter().filter_map(|(kind, end)| Some((kind.to_owned(), end?.since(now).0 / 1_000)));
+    let help = "Time until the certificate that this node presents expires";
+    metrics.set_each("certificate_expiry_seconds", help, "kind", left);
+}
+
+fn resources(metrics: &mut Metrics, state: &State, now: Time) {
+    metrics.set("identities", "Identities declared", to_u64(state.identities().len()));
+    metrics.set("credentials", "Credentials declared", to_u64(state.credentials().len()));
+    metrics.set("schedules", "Schedules declared", to_u64(state.schedules().len()));
+    let overdue = state.overdue_schedules(now).count();
+    let help = "Whether the state was restored from a backup and awaits confirmation";
+    metrics.set("restore_observing", help, state.is_observing().into());
+    metrics.set(
+        "schedules_overdue",
+        "Schedules whose fire time has passed without a rotation",
+        to_u64(overdue),
+    );
+    metrics.set("feed_revision", "The last revision of the feed", state.revision());
+    metrics.set("audit_records", "Records in the audit log", state.audit_head().sequence);
+    let backup = state.last_backup().map_or(0, |backup| backup.at.0 / 1_000);
+    metrics.set(
+        "last_backup_timestamp_seconds",
+        "When the last backup was taken; 0 before the first",
+        backup,
+    );
+    let help = "Active versions whose last test login failed";
+    metrics.set("logins_refused", help, to_u64(state.refused_logins().count()));
+    let help = "Active versions that a store lacks or rejects";
+    metrics.set("stores_outdated", help, to_u64(state.wrong_stores().count()));
+    let reviews = state.reviews_due(now).count();
+    metrics.set("reviews_overdue", "Identities and exceptions that are overdue for review", to_u64(reviews));
+}
+
+/// Registers the metrics of rotations, grants and their steps.
+fn jobs(metrics: &mut Metrics, state: &State, now: Time) {
+    let mut rotations = Vec::new();
+    let mut grants = Vec::new();
+    for job in state.open_jobs() {
+        match job {
+            Job::Rotation(id) => rotations.extend(state.rotations().get(&id).map(|row| row.stage)),
+            Job::Grant(id) => grants.extend(state.grants().get(&id).filter(|row| !row.is_sealed())),
+        }
+    }
+    let quarantined = rotations.iter().filter(|stage| **stage == Stage::Quarantined).count();
+    metrics.set("rotations_open", "Rotations that have not ended", to_u64(rotations.len()));
+    metrics.set("rotations_quarantined", "Rotations that wait for a person", to_u64(quarantined));
+    let stages: BTreeSet<&str> = rotations.iter().map(|stage| stage.as_str()).collect();
+    let by_stage = stages.into_iter().map(|name| {
+        (name.to_owned(), to_u64(rotations.iter().filter(|stage| stage.as_str() == name).count()))
+    });
+    metrics.set_each("rotations_in_stage", "Rotations that have not ended, by stage", "stage", by_stage);
+    let at = |expected: GrantStage| to_u64(grants.iter().filter(|grant| grant.stage == expected).count());
+    metrics.set("grants_active", "Active break-glass grants", at(GrantStage::Active));
+    let past_end = grants
+        .iter()
+        .filter(|grant| status::may_have_user(grant) && grant.expires.is_some_and(|end| end < now));
+    metrics.set(
+        "grants_past_end",
+        "Expired break-glass grants whose user may still exist at the target",
+        to_u64(past_end.count()),
+    );
+    metrics.set(
+        "grants_awaiting_review",
+        "Break-glass grants that have ended and await review",
+        at(GrantStage::AwaitingReview),
+    );
+    let nodes = || state.nodes().values().map(|node| node.id);
+    let waiting = nodes().map(|node| (node.to_string(), to_u64(state.work(node, now).len())));
+    metrics.set_each("steps_waiting", "Steps that the node's workers could begin now", "node", waiting);
+    let begun = nodes().map(|node| (node.to_string(), to_u64(state.attempts_of(node).len())));
+    metrics.set_each("steps_under_way", "Steps that the node's workers have begun", "node", begun);
+}
+
+fn keys(metrics: &mut Metrics, state: &State) {
+    let keys = state.data_keys().values();
+    let sealed = keys.map(|key| (key.id.to_string(), state.sealed_under(key.id)));
+    metrics.set_each("sealed_values", "Secrets sealed under the data key", "data_key", sealed);
+}
+
+fn consumers(metrics: &mut Metrics, state: &State, now: Time) {
+    let mut lag = Vec::new();
+    let mut age = Vec::new();
+    let mut late = Vec::new();
+    for consumer in state.consumers().values() {
+        let mut outstanding = state.outstanding_of(consumer).peekable();
+        let oldest = outstanding.peek().map_or(0, |event| now.since(event.at).0 / 1_000);
+        age.push((consumer.name.to_string(), oldest));
+        let overdue = state.outstanding_of(consumer).filter(|event| consumer.deadline(event) < now);
+        late.push((consumer.name.to_string(), to_u64(overdue.count())));
+        lag.push((consumer.name.to_string(), to_u64(outstanding.count())));
+    }
+    metrics.set_each("consumer_lag_events", "Events that the consumer has not acknowledged", "consumer", lag);
+    metrics.set_each(
+        "consumer_oldest_unanswered_seconds",
+        "Age of the oldest event that the consumer has not acknowledged",
+        "consumer",
+        age,
+    );
+    let help = "Events that the consumer has not acknowledged by their deadline";
+    metrics.set_each("consumer_overdue_events", help, "consumer", late);
+    let rows = || state.consumers().values();
+    let help = "Latency of the last event that the consumer received";
+    let latencies =
+        rows().map(|row| (row.name.to_string(), Duration::from_millis(row.received_after.0).as_secs_f64()));
+    metrics.set_floats("consumer_received_after_seconds", help, "consumer", latencies);
+    let help = "Latency of the last event that the consumer enforced";
+    let latencies =
+        rows().map(|row| (row.name.to_string(), Duration::from_millis(row.enforced_after.0).as_secs_f64()));
+    metrics.set_floats("consumer_enforced_after_seconds", help, "consumer", latencies);
+}
+
+/// Reads `/proc/self/status`, which reports KiB. Other files report pages, whose size differs between hosts.
+fn resident_bytes() -> Option<u64> {
+    resident(&fs::read_to_string("/proc/self/status").ok()?)
+}
+
+fn resident(status: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1_024)
+}
+
+fn to_u64(number: usize) -> u64 {
+    u64::try_from(number).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_metric_has_a_help_text_and_a_value() {
+        let (state, load) = (State::default(), Load::default());
+        let text = render(
+            &Status::default(),
+            false,
+            &state,
+            Time(0),
+            &load,
+            &[],
+            (Some(Time(7_000)), Span::days(30)),
+        );
+        for name in [
+            "revolve_raft_term",
+            "revolve_credentials",
+            "revolve_storage_full",
+            "revolve_calls_waiting",
+            "revolve_restore_observing",
+            "revolve_last_backup_timestamp_seconds",
+        ] {
+            assert!(text.contains(&format!("# HELP {name} ")), "{text}");
+            assert!(text.contains(&format!("\n{name} 0.0\n")), "{text}");
+        }
+        assert!(text.contains("\nrevolve_certificate_expiry_seconds{kind=\"client\"} 7.0\n"), "{text}");
+        assert!(text.contains("revolve_build_info{version="), "{text}");
+        // `promtool check metrics` wants base units, and only types that Prometheus' own text format has.
+        let off = render(
+            &Status { clock_off: Some(-1_500), ..Status::default() },
+            false,
+            &state,
+            Time(0),
+            &load,
+            &[],
+            (None, Span::days(30)),
+        );
+        assert!(
+            off.contains("\nrevolve_clock_off_seconds 1.5\n") && off.contains("\nrevolve_ready 0.0\n"),
+            "{off}"
+        );
+        assert!(text.ends_with("# EOF\n"));
+    }
+
+    #[test]
+    fn memory_is_reported_in_bytes_under_the_standard_name() {
+        let status = "VmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t 7 kB\n";
+        assert_eq!(resident(status), Some(12 * 1_024));
+        let (state, load) = (State::default(), Load::default());
+        let text = render(&Status::default(), false, &state, Time(0), &load, &[], (None, Span::days(30)));
+        let value_of = |name: &str| {
+            let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+            line.trim().parse::<f64>().unwrap()
+        };
+        let resident = value_of("process_resident_memory_bytes ");
+        assert!(resident > 1e6 && resident == value_of("revolve_process_resident_memory_bytes "), "{text}");
+    }
+}

@@ -1,0 +1,21 @@
+//! API handlers for operators, consumers and new nodes. Each maps a request to a response.
+
+pub mod admin;
+pub mod approval;
+pub mod call;
+pub mod context;
+mod envelope_watch;
+pub mod exchange;
+pub mod feed;
+pub(crate) mod feed_batches;
+pub mod gate;
+pub mod join;
+mod lease_reevaluation;
+pub mod limits;
+pub mod metrics;
+pub(crate) mod policy_evaluator;
+pub mod records;
+mod standing_usage;
+pub mod stream;
+mod watch;
+pub mod worker;

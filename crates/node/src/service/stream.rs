@@ -1,0 +1,152 @@
+//! Server-side streams. A task fills a bounded channel until the reader disconnects or is too slow, the token expires
+//! or is revoked, or the node stops.
+
+use std::{future, pin::Pin, sync::Arc, time::Duration};
+
+use futures::{Stream, StreamExt as _, stream};
+use model::{
+    State, caps,
+    time::{Span, Time},
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status};
+
+use super::{call::Call, limits::StreamPermit};
+use crate::{error::CallError, reconcile::runtime};
+
+/// The number of messages buffered for the reader.
+const BUFFER: usize = 32;
+/// The minimum time between two checks of the caller's token.
+const TOKEN_CHECK_PAUSE: Duration = Duration::from_millis(200);
+
+pub type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
+
+pub(crate) struct StreamSender<M> {
+    messages: mpsc::Sender<M>,
+    timeout: Duration,
+    _permit: StreamPermit,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum StreamEnd {
+    ReaderLeft,
+    /// All requested messages were sent.
+    Done,
+    /// The reader receives the error.
+    Failed(CallError),
+}
+
+impl From<CallError> for StreamEnd {
+    fn from(error: CallError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Opens a stream and runs `fill` in a separate task. An error is delivered after the buffered messages.
+pub(crate) fn open<M, F, T>(call: Call, fill: F) -> Result<Response<Messages<M>>, Status>
+where
+    M: Send + 'static,
+    F: FnOnce(Arc<Call>, Arc<StreamSender<M>>) -> T,
+    T: Future<Output = Result<(), StreamEnd>> + Send + 'static,
+{
+    let permit = call.stream_permit().map_err(|error| call.refuse(&error))?;
+    let (messages, receiver) = mpsc::channel(BUFFER);
+    let (ended, end) = oneshot::channel();
+    let call = Arc::new(call.without_slot());
+    let timeout = call.context.limits.send_timeout;
+    let sender = Arc::new(StreamSender { messages, timeout, _permit: permit });
+    let filling = fill(Arc::clone(&call), Arc::clone(&sender));
+    tokio::spawn(async move {
+        let end = tokio::select! {
+            filled = filling => filled.err().unwrap_or(StreamEnd::Done),
+            () = sender.messages.closed() => StreamEnd::ReaderLeft,
+            () = call.context.shutdown.cancelled() => StreamEnd::Failed(CallError::ShuttingDown),
+            error = token_death(&call) => StreamEnd::Failed(error),
+        };
+        if let StreamEnd::Failed(error) = end {
+            // The reader may have disconnected too.
+            let _ = ended.send(call.refuse(&error));
+        }
+    });
+    let error = stream::once(end).filter_map(|status| future::ready(status.ok().map(Err)));
+    Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(Ok).chain(error))))
+}
+
+/// Sends the rows after `sent` in batches; with `follow`, keeps sending new rows. `rows_after` returns numbered
+/// messages, or an empty list at the end. Returns the last number sent.
+pub(crate) async fn send_from<M, T>(
+    call: &Call,
+    sender: &StreamSender<M>,
+    mut sent: u64,
+    follow: bool,
+    rows_after: impl Fn(u64) -> T,
+) -> Result<u64, StreamEnd>
+where
+    T: Future<Output = Result<Vec<(u64, M)>, CallError>>,
+{
+    let mut progress = call.context.consensus.watch();
+    loop {
+        progress.borrow_and_update();
+        let rows = rows_after(sent).await?;
+        if rows.is_empty() {
+            if !follow {
+                return Ok(sent);
+            }
+            progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
+        }
+        for (number, message) in rows {
+            sent = number;
+            sender.send(message).await?;
+        }
+    }
+}
+
+impl<M> StreamSender<M> {
+    pub(crate) async fn send(&self, message: M) -> Result<(), StreamEnd> {
+        match tokio::time::timeout(self.timeout, self.messages.send(message)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => Err(StreamEnd::ReaderLeft),
+            Err(_) => Err(StreamEnd::Failed(CallError::ReaderTooSlow)),
+        }
+    }
+}
+
+/// Waits until the caller's token is no longer valid.
+async fn token_death(call: &Call) -> CallError {
+    let mut progress = call.context.consensus.watch();
+    loop {
+        progress.borrow_and_update();
+        if let Err(error) = check_token(call, &call.local_state()) {
+            return error;
+        }
+        let expiry = tokio::time::sleep(runtime::duration(note_use(call)));
+        tokio::select! {
+            changed = progress.changed() => if changed.is_err() {
+                return CallError::ShuttingDown;
+            },
+            () = expiry => {}
+        }
+        tokio::time::sleep(TOKEN_CHECK_PAUSE).await;
+    }
+}
+
+/// An open stream counts as a use of its token. Returns when to check again.
+fn note_use(call: &Call) -> Span {
+    let state = call.local_state();
+    let token = state.tokens().get(&call.caller.token);
+    if let Some(token) = token {
+        call.context.authenticator.note_use(token);
+    }
+    let expiry = token.map_or(call.caller.expires, |token| token.expires).unwrap_or(Time::MAX);
+    expiry.since(call.now()).min(caps::TOKEN_USE_NOTED_EVERY)
+}
+
+/// A token that is missing from the local state was verified through the leader, so it is treated as valid.
+fn check_token(call: &Call, local: &State) -> Result<(), CallError> {
+    if local.tokens().contains(&call.caller.token) {
+        call.caller.check_alive(local, call.now())
+    } else {
+        Ok(())
+    }
+}

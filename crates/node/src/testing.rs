@@ -1,0 +1,338 @@
+//! Test fixtures: a fake cluster without consensus that runs the real model, and whose clock advances with every
+//! command.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use cluster::{NodeOperationError, Progress};
+use futures::future::BoxFuture;
+use model::{
+    State,
+    access::token::Role,
+    command::{Adopt, Command, IssueToken, PutCredential, PutIdentity, PutTarget, StampedCommand},
+    name::{CredentialName, NodeId},
+    outcome::Outcome,
+    resource::{credential::Strategy, target::SecretPolicy},
+    sealed::associated,
+    time::{Span, Time},
+};
+use secrecy::{ExposeSecret as _, SecretString};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::Request;
+
+use crate::{
+    auth::bearer_token::BearerToken,
+    config::Config,
+    consensus::{ClusterView, Consensus, ConsensusError, Member, MemberChange, Operations},
+    keys::Keyring,
+    pki::client_port::ClientPortTls,
+    reconcile::runtime::Runtime,
+    service::{admin, context::ServiceContext, feed, limits::Limits},
+};
+
+/// Far in the future, so that the wall clock of a test run does not matter.
+const START: Time = Time(4_000_000_000_000);
+const STEP: Span = Span(10);
+
+pub struct FakeCluster {
+    state: Mutex<State>,
+    clock: AtomicU64,
+    progress: watch::Sender<Progress>,
+    proposed: Mutex<Vec<(String, Command)>>,
+    leaderless: AtomicBool,
+    stated: Mutex<Vec<model::ledger::LedgerEntry>>,
+}
+
+impl FakeCluster {
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self {
+            state: Mutex::default(),
+            clock: AtomicU64::new(START.0),
+            progress: watch::Sender::new(Progress { is_leader: true, ..Progress::default() }),
+            proposed: Mutex::default(),
+            leaderless: AtomicBool::new(false),
+            stated: Mutex::default(),
+        })
+    }
+
+    pub fn apply(&self, actor: &str, command: Command) -> Outcome {
+        let at = Time(self.clock.fetch_add(STEP.0, Ordering::SeqCst));
+        self.proposed.lock().unwrap().push((actor.to_owned(), command.clone()));
+        let outcome = {
+            let mut state = self.state.lock().unwrap();
+            let outcome = state.apply(&StampedCommand { at, actor: actor.to_owned(), command });
+            state.drain_changes();
+            self.stated.lock().unwrap().extend(state.drain_ledger());
+            outcome
+        };
+        self.progress
+            .send_modify(|progress| progress.applied = Some(progress.applied.unwrap_or_default() + 1));
+        outcome
+    }
+
+    pub(crate) fn proposed(&self) -> Vec<(String, Command)> {
+        self.proposed.lock().unwrap().clone()
+    }
+
+    pub fn lose_leader(&self, lost: bool) {
+        self.leaderless.store(lost, Ordering::SeqCst);
+    }
+
+    pub fn advance(&self, span: Span) {
+        self.clock.fetch_add(span.0, Ordering::SeqCst);
+        self.progress.send_modify(|_| ());
+    }
+
+    fn check_leader(&self) -> Result<(), ConsensusError> {
+        if self.leaderless.load(Ordering::SeqCst) { Err(ConsensusError::NoLeader) } else { Ok(()) }
+    }
+}
+
+impl Consensus for FakeCluster {
+    fn propose(&self, actor: String, command: Command) -> BoxFuture<'_, Result<Outcome, ConsensusError>> {
+        Box::pin(async move {
+            self.check_leader()?;
+            Ok(self.apply(&actor, command))
+        })
+    }
+
+    fn read(&self) -> BoxFuture<'_, Result<Arc<State>, ConsensusError>> {
+        Box::pin(async move {
+            self.check_leader()?;
+            Ok(self.local())
+        })
+    }
+
+    fn local(&self) -> Arc<State> {
+        Arc::new(self.state.lock().unwrap().clone())
+    }
+
+    fn watch(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    fn view(&self) -> ClusterView {
+        let leader = self.check_leader().is_ok().then_some(NodeId(1));
+        let member =
+            Member { id: NodeId(1), peer_address: "127.0.0.1:1".into(), voter: true, ..Member::default() };
+        let digest = self.local().digest();
+        ClusterView { node: NodeId(1), leader, members: vec![member], digest, ..ClusterView::default() }
+    }
+
+    fn now(&self) -> Time {
+        Time(self.clock.load(Ordering::SeqCst))
+    }
+}
+
+impl Operations for FakeCluster {
+    fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        Box::pin(async move {
+            if to == NodeId(1) {
+                Ok(())
+            } else {
+                Err(NodeOperationError::Refused(format!("`{to}` is not a voter")))
+            }
+        })
+    }
+
+    fn permit_rejoin(&self, node: NodeId) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        Box::pin(async move { Err(NodeOperationError::Refused(format!("`{node}` takes part already"))) })
+    }
+
+    fn change_members(&self, change: MemberChange) -> BoxFuture<'_, Result<(), NodeOperationError>> {
+        Box::pin(async move { Err(NodeOperationError::Refused(format!("{change:?} leaves no cluster"))) })
+    }
+
+    fn ledger(
+        &self,
+        after: u64,
+        _: usize,
+    ) -> BoxFuture<'_, std::io::Result<Vec<model::ledger::LedgerEntry>>> {
+        let entries = self.stated.lock().unwrap().clone();
+        Box::pin(async move { Ok(entries.into_iter().filter(|entry| entry.sequence > after).collect()) })
+    }
+}
+
+/// A runtime whose `sleep` advances the fake clock instead of waiting.
+pub(crate) struct InstantRuntime(pub(crate) Arc<FakeCluster>);
+
+impl Runtime for InstantRuntime {
+    fn now(&self) -> Time {
+        self.0.now()
+    }
+
+    fn uptime(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.0.advance(Span(u64::try_from(duration.as_millis()).unwrap()));
+        Box::pin(tokio::task::yield_now())
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        drop(tokio::spawn(task));
+    }
+}
+
+fn configuration() -> Config {
+    let text = "node = 1\ndata = \"d\"\n[listen]\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\n[peers]\n1 = \"127.0.0.1:2\"";
+    toml::from_str(text).unwrap()
+}
+
+/// The services of a node, and a token for each role.
+pub struct Node {
+    pub cluster: Arc<FakeCluster>,
+    pub context: Arc<ServiceContext>,
+    pub shutdown: CancellationToken,
+    tokens: Mutex<BTreeMap<String, String>>,
+}
+
+impl Node {
+    pub fn start() -> Self {
+        Self::start_with(Limits::default())
+    }
+
+    /// Starts a node whose cluster is at the newest feature level.
+    pub fn start_upgraded() -> Self {
+        let node = Self::start();
+        let raise = model::command::RaiseLevel { to: model::level::Level::NEWEST };
+        node.cluster.apply("system", raise.into()).unwrap();
+        node
+    }
+
+    pub(crate) fn start_with(limits: Limits) -> Self {
+        let cluster = FakeCluster::new();
+        let root = workers::RootKey::generate();
+        let clock = tls::Clock::new(|| std::time::Duration::from_millis(START.0));
+        let tls = ClientPortTls::new(&configuration(), &[&root], clock).unwrap();
+        let keys = Arc::new(Keyring::new(vec![root]));
+        let added = keys.new_data_key(&cluster.local(), "test".to_owned()).unwrap();
+        cluster.apply("node-1", added.into()).unwrap();
+        let shutdown = CancellationToken::new();
+        let context = ServiceContext::new(
+            Arc::clone(&cluster),
+            keys,
+            Arc::new(workers::RealTools::default()),
+            tls,
+            limits,
+            None,
+            shutdown.clone(),
+        );
+        let running = Arc::clone(&context);
+        tokio::spawn(async move { running.run().await });
+        let node = Self { cluster, context, shutdown, tokens: Mutex::default() };
+        for role in [Role::Admin, Role::Operator, Role::Approver, Role::Auditor] {
+            node.issue(role.as_str(), role, None, None);
+        }
+        node
+    }
+
+    /// Issues a token. `name` is both its name and its principal.
+    pub fn issue(&self, name: &str, role: Role, consumer: Option<&str>, expires: Option<Time>) {
+        self.issue_within(name, role, consumer, expires, &[]);
+    }
+
+    /// Issues a token that is limited to `environments`.
+    pub fn issue_within(
+        &self,
+        name: &str,
+        role: Role,
+        consumer: Option<&str>,
+        expires: Option<Time>,
+        environments: &[&str],
+    ) {
+        let bearer = BearerToken::generate(name.parse().unwrap());
+        let command = IssueToken {
+            name: bearer.name().clone(),
+            principal: name.to_owned(),
+            role,
+            consumer: consumer.map(|consumer| consumer.parse().unwrap()),
+            hash: bearer.hash(),
+            expires,
+            reason: String::new(),
+            environments: environments.iter().map(ToString::to_string).collect(),
+            owners: Vec::new(),
+            identity: None,
+            terms: Default::default(),
+        };
+        self.cluster.apply("test", command.into()).unwrap();
+        self.tokens.lock().unwrap().insert(name.to_owned(), bearer.to_text().expose_secret().to_owned());
+    }
+
+    pub fn request<M>(&self, token: &str, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        let text = format!("Bearer {}", self.tokens.lock().unwrap()[token]);
+        request.metadata_mut().insert("authorization", text.parse().unwrap());
+        request
+    }
+
+    pub fn admin(&self) -> admin::Service {
+        admin::Service::new(Arc::clone(&self.context))
+    }
+
+    pub fn feed(&self) -> feed::Service {
+        feed::Service::new(Arc::clone(&self.context))
+    }
+}
+
+/// Declares the identity `orders`, the target `db`, and one credential with an adopted first version for each name.
+pub fn declare(cluster: &FakeCluster, keys: &Keyring, names: impl IntoIterator<Item = String>) {
+    let put = |command: Command| drop(cluster.apply("test", command).unwrap());
+    put(PutIdentity {
+        name: "orders".parse().unwrap(),
+        owner: "team-orders".into(),
+        purpose: "reads orders".into(),
+        workload: "orders-api".into(),
+        environment: "test".into(),
+        review_by: Time(5_000_000_000_000),
+        authentication: None,
+        autonomy: model::resource::identity::Autonomy::default(),
+        hours: None,
+        keys_from: None,
+        declared_tasks: None,
+    }
+    .into());
+    put(PutTarget {
+        name: "db".parse().unwrap(),
+        provider: "postgres".into(),
+        params: [("host".to_owned(), "localhost".to_owned())].into(),
+        admin: None,
+        secrets: SecretPolicy::default(),
+        break_glass_roles: Vec::new(),
+        network: None,
+        profile: None,
+    }
+    .into());
+    for name in names {
+        adopt(cluster, keys, &name, &"adopted".into());
+    }
+}
+
+/// Declares a credential with this value, for the identity and target that [`declare`] creates.
+pub(crate) fn adopt(cluster: &FakeCluster, keys: &Keyring, username: &str, value: &SecretString) {
+    let name: CredentialName = username.parse().unwrap();
+    let sealed = keys.seal(&cluster.local(), value, &associated::version(&name, 1)).unwrap();
+    let command = PutCredential {
+        name,
+        identity: "orders".parse().unwrap(),
+        target: "db".parse().unwrap(),
+        strategy: Strategy::SingleUser { username: username.to_owned() },
+        stores: vec![],
+        workloads: vec![],
+        shared: None,
+        adopt: Some(Adopt { username: username.to_owned(), version: 1, sealed }),
+        unrotated: None,
+        access_for: None,
+        controls: None,
+        address: None,
+    };
+    cluster.apply("test", command.into()).unwrap();
+}

@@ -1,0 +1,297 @@
+//! Tracks and limits the connections of the client port. A connection that makes no call is closed. At the limit, the
+//! oldest unauthenticated connection is closed to make room for a new one.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::IpAddr,
+    pin::Pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tls::Chain;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::Instant,
+};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::transport::server::{Connected, TcpConnectInfo, TlsConnectInfo};
+
+const MAX_CONNECTIONS: u64 = 12_288;
+/// File descriptors reserved for the log, the state, peers and targets.
+const OTHER_FILES: u64 = 320;
+const FIRST_CALL_WITHIN: Duration = Duration::from_secs(10);
+/// How often to check for idle connections.
+const IDLE_CHECK: Duration = Duration::from_secs(1);
+
+/// Raises the open file limit to the hard limit, and returns how many connections that allows.
+pub fn max_connections() -> usize {
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current != limit.maximum
+        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+    {
+        tracing::warn!(%error, "failed to raise the open file limit");
+    }
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(files.saturating_sub(OTHER_FILES).clamp(64, MAX_CONNECTIONS)).unwrap_or(usize::MAX)
+}
+
+/// The set of open connections. Clones share the same set.
+#[derive(Clone)]
+pub struct Connections {
+    max: usize,
+    open: Arc<Mutex<Open>>,
+}
+
+/// The open connections by sequence number, oldest first.
+#[derive(Default)]
+struct Open {
+    last: u64,
+    states: BTreeMap<u64, Arc<ConnectionState>>,
+}
+
+pub(super) struct ConnectionState {
+    since: Instant,
+    has_called: AtomicBool,
+    is_authenticated: AtomicBool,
+    close: CancellationToken,
+}
+
+impl ConnectionState {
+    pub(super) fn note_call(&self) {
+        self.has_called.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_authenticated(&self) {
+        self.is_authenticated.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Connections {
+    pub fn new(max: usize) -> Self {
+        Self { max, open: Arc::default() }
+    }
+
+    /// Registers a new connection. Returns `None` if the limit is reached and all connections are authenticated.
+    pub fn accept<S: Connected>(&self, stream: S) -> Option<Connection<S>>
+    where
+        S::ConnectInfo: PeerCertificate,
+    {
+        let mut open = self.open();
+        if open.states.len() >= self.max {
+            let is_anonymous =
+                |state: &&Arc<ConnectionState>| !state.is_authenticated.load(Ordering::Relaxed);
+            let oldest = open.states.iter().find(|(_, state)| is_anonymous(state)).map(|(number, _)| *number);
+            let Some(oldest) = oldest.and_then(|number| open.states.remove(&number)) else {
+                tracing::warn!(
+                    connections = open.states.len(),
+                    "rejected a connection: the connection limit is reached"
+                );
+                return None;
+            };
+            oldest.close.cancel();
+        }
+        open.last += 1;
+        let number = open.last;
+        let state = Arc::new(ConnectionState {
+            since: Instant::now(),
+            has_called: AtomicBool::new(false),
+            is_authenticated: AtomicBool::new(false),
+            close: CancellationToken::new(),
+        });
+        open.states.insert(number, Arc::clone(&state));
+        let closed = Box::pin(state.close.clone().cancelled_owned());
+        let registration = Registration { number, state, open: Arc::clone(&self.open) };
+        Some(Connection { stream, closed, registration })
+    }
+
+    /// Periodically closes connections that have not made their first call in time, until `shutdown`.
+    pub async fn close_idle_until(self, shutdown: CancellationToken) {
+        while shutdown.run_until_cancelled(tokio::time::sleep(IDLE_CHECK)).await.is_some() {
+            self.close_idle(FIRST_CALL_WITHIN);
+        }
+    }
+
+    fn close_idle(&self, after: Duration) {
+        let is_idle = |state: &&Arc<ConnectionState>| {
+            !state.has_called.load(Ordering::Relaxed) && state.since.elapsed() > after
+        };
+        self.open().states.values().filter(is_idle).for_each(|state| state.close.cancel());
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Unregisters the connection when it is dropped.
+struct Registration {
+    number: u64,
+    state: Arc<ConnectionState>,
+    open: Arc<Mutex<Open>>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).states.remove(&self.number);
+    }
+}
+
+/// A stream that [`Connections`] can close by making reads fail.
+pub struct Connection<S> {
+    stream: S,
+    closed: Pin<Box<WaitForCancellationFutureOwned>>,
+    registration: Registration,
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.closed.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the client made no call in time",
+            )));
+        }
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+/// Connection details that are attached to each request as an extension.
+#[derive(Clone)]
+pub(super) struct ConnectionInfo {
+    pub(super) state: Arc<ConnectionState>,
+    pub(super) certificate: Option<Chain>,
+    pub(super) address: Option<IpAddr>,
+}
+
+pub trait PeerCertificate {
+    fn peer_certificate(&self) -> Option<Chain>;
+    fn peer_address(&self) -> Option<IpAddr>;
+}
+
+impl PeerCertificate for TcpConnectInfo {
+    fn peer_certificate(&self) -> Option<Chain> {
+        None
+    }
+
+    fn peer_address(&self) -> Option<IpAddr> {
+        Some(self.remote_addr()?.ip())
+    }
+}
+
+impl PeerCertificate for TlsConnectInfo<TcpConnectInfo> {
+    fn peer_certificate(&self) -> Option<Chain> {
+        let certificates = self.peer_certs()?;
+        let (leaf, intermediates) = certificates.split_first()?;
+        Some(Chain { leaf: leaf.clone(), intermediates: intermediates.to_vec() })
+    }
+
+    fn peer_address(&self) -> Option<IpAddr> {
+        self.get_ref().peer_address()
+    }
+}
+
+impl<S: Connected> Connected for Connection<S>
+where
+    S::ConnectInfo: PeerCertificate,
+{
+    type ConnectInfo = ConnectionInfo;
+
+    fn connect_info(&self) -> ConnectionInfo {
+        let stream = self.stream.connect_info();
+        ConnectionInfo {
+            state: Arc::clone(&self.registration.state),
+            certificate: stream.peer_certificate(),
+            address: stream.peer_address(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::AsyncReadExt as _,
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+
+    async fn pair() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let calling = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (listener.accept().await.unwrap().0, calling)
+    }
+
+    #[tokio::test]
+    async fn at_the_limit_the_oldest_unauthenticated_connection_is_closed() {
+        let table = Connections::new(2);
+        let (mut connections, mut callers) = (Vec::new(), Vec::new());
+        for _ in 0..2 {
+            let (here, there) = pair().await;
+            connections.push(table.accept(here).unwrap());
+            callers.push(there);
+        }
+        connections[0].registration.state.is_authenticated.store(true, Ordering::Relaxed);
+        let (here, _there) = pair().await;
+        let late = table.accept(here).unwrap();
+        assert_eq!(connections[1].read(&mut [0]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(!connections[0].registration.state.close.is_cancelled());
+        late.registration.state.is_authenticated.store(true, Ordering::Relaxed);
+        let (here, _there) = pair().await;
+        assert!(table.accept(here).is_none(), "both connections are authenticated");
+        drop(late);
+        let (here, _there) = pair().await;
+        assert!(table.accept(here).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_makes_no_call_is_closed() {
+        let ((here, _there), (busy, _caller)) = (pair().await, pair().await);
+        let table = Connections::new(8);
+        let (mut silent, busy) = (table.accept(here).unwrap(), table.accept(busy).unwrap());
+        busy.registration.state.has_called.store(true, Ordering::Relaxed);
+        table.close_idle(Duration::ZERO);
+        assert_eq!(silent.read(&mut [0]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(!busy.registration.state.close.is_cancelled());
+    }
+}
