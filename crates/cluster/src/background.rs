@@ -1,12 +1,12 @@
-//! Work outside the runtime's threads. Long work runs with a lower priority: on a machine with few cores the writers of
-//! state and snapshots would otherwise take turns with the log, for which callers wait.
+//! Runs work outside the async runtime's threads. Long-running work gets a lower priority. Otherwise, on a host with
+//! few cores, the state and snapshot writers would compete with the log, which callers are waiting for.
 
 use std::{io, sync::Once, thread};
 
 use rustix::{process::setpriority_process, thread::gettid};
 use tokio::sync::oneshot;
 
-/// Nice value of a background thread. It gets about a quarter of a core that another thread wants whole.
+/// Nice value of a background thread. Against a busy thread of normal priority it gets about a quarter of a core.
 const NICE: i32 = 5;
 
 /// Runs file operations outside the runtime's threads.
@@ -16,29 +16,29 @@ pub(crate) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Runs long work on a thread of its own with a lower priority.
+/// Runs long work on a dedicated low-priority thread.
 pub(crate) async fn in_background<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (done, wait) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     thread::Builder::new().name(name.into()).spawn(move || {
         lower_priority();
-        drop(done.send(work()));
+        drop(sender.send(work()));
     })?;
-    wait.await.map_err(|_| io::Error::other("the thread has ended without an answer"))?
+    receiver.await.map_err(|_| io::Error::other("the background thread exited without a result"))?
 }
 
-/// Lowers the priority of the calling thread, permanently: an unprivileged process may not raise it again. Linux has a
-/// priority for each thread, under the thread's id.
+/// Lowers the priority of the calling thread. This is permanent, because an unprivileged process cannot raise it again.
+/// Linux keeps a priority per thread, addressed by the thread id.
 pub(crate) fn lower_priority() {
     static LOGGED: Once = Once::new();
     if let Err(error) = setpriority_process(Some(gettid()), NICE) {
         LOGGED.call_once(|| {
             tracing::warn!(
                 %error,
-                "work in the background cannot stand back, and calls wait for it on a small machine: allow this \
-                 process the system call `setpriority`",
+                "failed to lower the priority of background work, which may delay requests on a small host: allow \
+                 this process to use the `setpriority` system call",
             );
         });
     }

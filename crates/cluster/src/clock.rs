@@ -1,7 +1,7 @@
-//! The time that a node trusts. A wall clock may jump by minutes or years, and nothing may fall due, or late, because
-//! of that. So a node follows its wall clock only while it agrees with the monotonic clock and with the majority of the
-//! nodes. A machine may boot with a wrong clock that is set right a little later: until a node takes part in its
-//! cluster it follows any jump.
+//! The node's trusted time. A wall clock can jump by minutes or years, and such a jump must not make anything due early
+//! or late. A node therefore follows its wall clock only while that agrees with the monotonic clock and with the
+//! majority of nodes. A host may boot with a wrong clock that is corrected shortly afterwards, so a node follows every
+//! jump until it participates in its cluster.
 
 use std::{
     collections::BTreeMap,
@@ -14,8 +14,8 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::sync::lock;
 
-/// Largest difference between wall clock and trusted time at which the wall clock is followed. Corrections by NTP are
-/// smaller, or slewed.
+/// Maximum difference between the wall clock and the trusted time at which the wall clock is still followed. NTP
+/// corrections are either smaller or slewed.
 const TOLERANCE_MS: i64 = 1_000;
 
 pub(crate) struct Clock {
@@ -26,7 +26,7 @@ pub(crate) struct Clock {
 #[derive(Clone, Copy, Debug)]
 struct ClockSample {
     wall: Time,
-    /// Never jumps, and continues while the machine sleeps.
+    /// Never jumps, and keeps running while the host is suspended.
     monotonic: Duration,
 }
 
@@ -43,7 +43,6 @@ struct ClockState {
 }
 
 impl Clock {
-    /// The clocks of this machine.
     pub(crate) fn system() -> Self {
         Self::new(read_system)
     }
@@ -64,7 +63,7 @@ impl Clock {
         lock(&self.state).advance((self.read)())
     }
 
-    /// How far the wall clock is ahead of the trusted time, when that is too much to follow it.
+    /// Returns how far the wall clock is ahead of the trusted time, or `None` while the wall clock is followed.
     pub(crate) fn wall_offset_ms(&self) -> Option<i64> {
         let mut state = lock(&self.state);
         state.advance((self.read)());
@@ -78,8 +77,7 @@ impl Clock {
         state.ignores_jumps = true;
     }
 
-    /// Compares this clock with those of other nodes, and takes over the time of a majority. `nodes` is the size of the
-    /// cluster.
+    /// Compares this clock with the peers' clocks and adopts the majority's time. `nodes` is the size of the cluster.
     pub(crate) fn compare(&self, others: &[(NodeId, PeerClock)], nodes: usize) {
         let mut state = lock(&self.state);
         state.advance((self.read)());
@@ -89,13 +87,16 @@ impl Clock {
         let Some(ahead) = majority_offset(offsets, nodes) else { return };
         state.ignores_jumps = true;
         if ahead.abs() > TOLERANCE_MS {
-            tracing::error!(ahead_ms = ahead, "the majority of the nodes has another time: it is taken over");
+            tracing::error!(
+                ahead_ms = ahead,
+                "this node's time differs from the majority of nodes; adopting their time"
+            );
             state.trusted = moved(state.trusted, ahead);
             state.advance((self.read)());
         }
     }
 
-    /// Whether `node` did not follow its wall clock when it last answered.
+    /// Returns whether `node` reported in its last response that it is not following its wall clock.
     pub(crate) fn is_wrong_at(&self, node: NodeId) -> bool {
         lock(&self.state).peers.get(&node).is_some_and(|follows_wall_clock| !follows_wall_clock)
     }
@@ -103,7 +104,7 @@ impl Clock {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerClock {
-    /// How far the time that it trusts is ahead of this node's.
+    /// How far the peer's trusted time is ahead of this node's.
     pub(crate) ahead_ms: i64,
     pub(crate) follows_wall_clock: bool,
 }
@@ -111,20 +112,20 @@ pub(crate) struct PeerClock {
 impl ClockState {
     /// Advances the trusted time, by the wall clock if that can be followed, otherwise by the monotonic clock.
     fn advance(&mut self, ClockSample { wall, monotonic }: ClockSample) -> Time {
-        let passed = millis(monotonic.saturating_sub(self.monotonic));
-        let expected = moved(self.trusted, passed);
+        let elapsed_ms = millis(monotonic.saturating_sub(self.monotonic));
+        let expected = moved(self.trusted, elapsed_ms);
         let offset = difference(wall, expected);
         self.monotonic = monotonic;
         if offset.abs() <= TOLERANCE_MS || !self.ignores_jumps {
             if self.wall_offset_ms.take().is_some() {
-                tracing::warn!("the wall clock of this machine is right again and is followed");
+                tracing::warn!("the wall clock is correct again; following it");
             }
             self.trusted = wall;
         } else {
             if self.wall_offset_ms.is_none_or(|logged| (logged - offset).abs() > TOLERANCE_MS) {
                 tracing::error!(
                     off_ms = offset,
-                    "the wall clock of this machine has jumped, or differs from the others: it is not followed"
+                    "the wall clock has jumped or differs from the other nodes; ignoring it"
                 );
             }
             self.wall_offset_ms = Some(offset);
@@ -134,8 +135,8 @@ impl ClockState {
     }
 }
 
-/// The middle of the largest group of offsets within the tolerance of each other, if that group is a majority of the
-/// nodes. 0 stands for this node.
+/// Finds the largest group of offsets that are within the tolerance of each other. If that group is a majority of the
+/// nodes, returns its median, or 0 if it includes this node, whose offset is 0.
 fn majority_offset(mut offsets: Vec<i64>, nodes: usize) -> Option<i64> {
     offsets.sort_unstable();
     let groups = (0..offsets.len()).map(|first| {
@@ -143,7 +144,7 @@ fn majority_offset(mut offsets: Vec<i64>, nodes: usize) -> Option<i64> {
         let length = offsets[first..].partition_point(|offset| *offset <= limit);
         &offsets[first..first + length]
     });
-    // Of two equally large groups, the one with this node.
+    // On a tie, prefer the group that includes this node.
     let largest = groups.max_by_key(|group| (group.len(), group.contains(&0)))?;
     (largest.len() > nodes / 2).then(|| if largest.contains(&0) { 0 } else { largest[largest.len() / 2] })
 }
@@ -161,7 +162,7 @@ fn moved(time: Time, millis: i64) -> Time {
     Time(time.0.saturating_add_signed(millis))
 }
 
-/// How far `one` is ahead of `other`, in milliseconds.
+/// Returns how far `one` is ahead of `other`, in milliseconds.
 pub(crate) fn difference(one: Time, other: Time) -> i64 {
     let span = |later: Time, earlier: Time| i64::try_from(later.since(earlier).0).unwrap_or(i64::MAX);
     if one >= other { span(one, other) } else { -span(other, one) }
@@ -186,7 +187,7 @@ mod tests {
         static MONOTONIC: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// The clock of a node that takes part in its cluster. Its machine is this thread.
+    /// The clock of a node that participates in its cluster. The thread-locals act as its system clocks.
     fn clock() -> Clock {
         let clock = booted();
         clock.ignore_jumps();
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_is_not_followed_and_its_end_is() {
+    fn a_jump_is_ignored_until_the_wall_clock_is_corrected() {
         for jump in [10 * 60_000, -10 * 60_000, HOUR, -HOUR, TEN_YEARS, -TEN_YEARS, 1_001, -1_001] {
             let clock = clock();
             pass(5_000);
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_right_before_the_others_are_heard_is_followed() {
+    fn jumps_are_followed_until_a_majority_has_responded() {
         let clock = booted();
         clock.compare(&[], 3);
         for jump in [-HOUR, TEN_YEARS, 0] {
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_alone_keeps_the_time_that_it_was_started_with() {
+    fn a_single_node_keeps_the_time_that_it_was_started_with() {
         let clock = booted();
         clock.compare(&[], 1);
         WALL.set(HOUR);
@@ -271,21 +272,21 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_the_majority_is_taken_over() {
+    fn the_time_of_the_majority_is_adopted() {
         let clock = clock();
         // This node was started with its clock an hour ahead.
         clock.compare(&peers(&[-HOUR, -HOUR + 40]), 3);
         pass(1_000);
         assert!(difference(clock.now(), moved(Time(START + 1_000), -HOUR)).abs() <= 40);
         assert!(clock.wall_offset_ms().is_some_and(|off| (off - HOUR).abs() <= 40));
-        // It is set right.
+        // The wall clock is corrected.
         WALL.set(-HOUR);
         assert_eq!(clock.wall_offset_ms(), None);
         assert_eq!(clock.now(), moved(Time(START + 1_000), -HOUR));
     }
 
     #[test]
-    fn one_other_alone_is_no_majority_of_three() {
+    fn one_peer_is_not_a_majority_of_three() {
         let clock = clock();
         clock.compare(&peers(&[HOUR]), 3);
         assert_eq!(clock.now(), Time(START));
@@ -298,7 +299,7 @@ mod tests {
     #[test]
     fn a_wall_clock_that_the_majority_confirms_is_followed_again() {
         let clock = clock();
-        // The monotonic clock was wrong: the wall clocks of all say so.
+        // The monotonic clock was wrong, as all wall clocks confirm.
         WALL.set(HOUR);
         assert_eq!(clock.wall_offset_ms(), Some(HOUR));
         clock.compare(&peers(&[HOUR, HOUR]), 3);

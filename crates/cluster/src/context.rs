@@ -1,4 +1,4 @@
-//! What the tasks of a running node share.
+//! State shared by the tasks of a running node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     settings::Settings,
 };
 
-/// Nothing in here keeps the log open, because a stopped node must release its files while its handles still exist.
+/// No field keeps the log open, because a stopped node must release its files even while handles to it exist.
 pub(crate) struct NodeContext {
     pub(crate) settings: Settings,
     pub(crate) data: DataFolder,
@@ -36,7 +36,7 @@ pub(crate) struct NodeContext {
     pub(crate) last_members: LastMembers,
     pub(crate) space: Arc<FreeSpace>,
     pub(crate) clock: Arc<Clock>,
-    /// Held while this node, as the leader, changes the membership: one change at a time.
+    /// Serializes the membership changes that this node makes as the leader.
     pub(crate) membership_change: tokio::sync::Mutex<()>,
     pub(crate) fatal: Arc<FatalSignal>,
     pub(crate) shutdown: CancellationToken,
@@ -47,17 +47,16 @@ impl NodeContext {
         self.settings.node
     }
 
-    /// What Raft says about itself.
     pub(crate) fn metrics(&self) -> RaftMetrics<TypeConfig> {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// The newest membership in the log of this node.
+    /// Returns the latest membership in this node's log.
     pub(crate) fn membership(&self) -> MembershipView {
         MembershipView::from(&*self.raft.metrics().borrow_watched().membership_config)
     }
 
-    /// What this node hears from the others. Empty if it does not lead.
+    /// Returns the status of each peer. Empty unless this node is the leader.
     pub(crate) fn peer_statuses(&self, metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<NodeId, PeerStatus> {
         peer_statuses(metrics, self.settings.timing.heartbeat)
     }

@@ -2,16 +2,16 @@
 
 use std::io;
 
-/// A node did not start.
+/// An error that prevented a node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("settings of the cluster cannot work: {0}")]
+    #[error("invalid cluster settings: {0}")]
     Settings(String),
-    #[error("keys for the peer port cannot be made from the root key")]
+    #[error("failed to derive the peer TLS keys from the root key")]
     Keys(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The log or the vote cannot be read, and the node may not repair itself.
+    /// The log or the vote cannot be read, and automatic repair is not allowed.
     #[error(
-        "raft log under `{folder}` cannot be used; where other nodes hold the same, start this one with `--rejoin`"
+        "raft log under `{folder}` cannot be used; if other nodes have the same data, start this node with `--rejoin`"
     )]
     Log {
         folder: String,
@@ -19,17 +19,17 @@ pub enum StartError {
         source: io::Error,
     },
     /// The state is damaged, the log does not reach back far enough, and no peer sent a snapshot.
-    #[error("stored state is damaged and no peer could be asked for a snapshot that covers entry {covers}")]
+    #[error("stored state is damaged and no peer provided a snapshot that covers entry {covers}")]
     Damaged {
         /// The last entry that was purged from the log.
         covers: u64,
     },
-    /// The stored data is known to be wrong, and the node may not repair itself.
+    /// The stored data is known to be wrong, and automatic repair is not allowed.
     #[error(
-        "this node was quarantined: {reason}; start it with `--rejoin` to let it begin anew, as a learner"
+        "this node was quarantined: {reason}; start it with `--rejoin` to discard its data and rejoin as a learner"
     )]
     Quarantined { reason: String },
-    #[error("data folder `{folder}` cannot be used")]
+    #[error("data directory `{folder}` cannot be used")]
     Data {
         folder: String,
         #[source]
@@ -38,29 +38,29 @@ pub enum StartError {
     /// The stored state did not pass `StateCheck`.
     #[error("{0}")]
     Unfit(String),
-    #[error("raft cannot start: {0}")]
+    #[error("failed to start raft: {0}")]
     Raft(String),
 }
 
-/// A proposal has no outcome.
+/// An error that left a proposal without an outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It was not proposed within the timeout, because there was no leader or too many others waited. Safe to retry.
-    #[error("no leader took the command in time; it was not proposed")]
+    /// Not proposed within the timeout, because there was no leader or too many proposals were queued. Safe to retry.
+    #[error("no leader accepted the command in time; it was not proposed")]
     NoLeader,
-    /// It may have been committed. Only a command that may run twice is safe to retry.
+    /// The command may have been committed. Only idempotent commands are safe to retry.
     #[error("the outcome of the command is unknown; it may have been committed")]
     Unknown,
-    /// It was not proposed: a node runs a program that does not know it.
-    #[error("not every node knows this command: {0}")]
+    /// Not proposed, because a node runs a version that does not support the command.
+    #[error("not every node supports this command: {0}")]
     Unsupported(String),
-    /// It was not proposed: it is longer than [`crate::COMMAND_BYTES`].
-    #[error("the command has {0} bytes, which is more than an entry may carry")]
+    /// Not proposed, because the encoded command is larger than [`crate::COMMAND_BYTES`].
+    #[error("the command is {0} bytes long, which exceeds the size limit of a log entry")]
     TooLarge(usize),
-    /// It was not proposed.
-    #[error("the disk of the leader is full; nothing more is taken on until there is room")]
+    /// Not proposed.
+    #[error("the leader's disk is full; writes are rejected until space is freed")]
     DiskFull,
-    /// It was not proposed.
+    /// Not proposed.
     #[error("this node is stopping")]
     Stopped,
 }
@@ -75,13 +75,13 @@ pub enum ReadError {
     Stopped,
 }
 
-/// An operation on the nodes was not done.
+/// An error from a leadership transfer or a membership operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeOperationError {
     #[error("the cluster has no leader")]
     NoLeader,
-    /// The node that has to do it does not answer.
-    #[error("`{0}` does not answer on its peer port")]
+    /// The node that must perform the operation is unreachable.
+    #[error("`{0}` does not respond on its peer port")]
     Unreachable(model::name::NodeId),
     #[error("{0}")]
     Refused(String),

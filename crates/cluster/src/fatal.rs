@@ -1,12 +1,12 @@
-//! Ends a node that must not go on: after a failed fsync, an unknown command, or a panic of Raft's core.
+//! Stops a node that cannot safely continue: after a failed fsync, an unknown command, or a panic in the Raft core.
 
 use tokio::sync::watch;
 
-/// What to do when a disk has failed.
-pub(crate) const DISK_ADVICE: &str = "nothing after that is believed; see to the disk, then start this node again: what it \
-                                      acknowledged the others hold too, and what it lacks they give back to it";
+/// Advice that is appended to every fatal disk error.
+pub(crate) const DISK_ADVICE: &str = "later writes cannot be trusted; fix the disk, then start this node again: its peers \
+                                      also have everything it acknowledged and will send it what is missing";
 
-/// Raised once; the process must then exit.
+/// Signals a fatal error. Once it is raised, the process must exit.
 #[derive(Debug)]
 pub(crate) struct FatalSignal(watch::Sender<Option<String>>);
 
@@ -15,7 +15,7 @@ impl FatalSignal {
         Self(watch::Sender::new(None))
     }
 
-    /// Only the first reason counts.
+    /// Raises the signal. Only the first reason is kept.
     pub(crate) fn raise(&self, reason: String) {
         self.0.send_if_modified(|raised| {
             let is_first = raised.is_none();
@@ -31,12 +31,12 @@ impl FatalSignal {
         self.0.borrow().clone()
     }
 
-    /// Waits until it is raised, and returns the reason.
+    /// Waits until the signal is raised, and returns the reason.
     pub(crate) async fn wait(&self) -> String {
         let mut watch = self.0.subscribe();
         match watch.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
-            // The sender is in `self`.
+            // Unreachable, because `self` owns the sender.
             Err(_) => String::new(),
         }
     }

@@ -1,5 +1,5 @@
-//! Entry points for fuzzing: everything that a node reads from its files and from peers. Each function takes any bytes
-//! and must return. The tests below run them for a moment, the targets in `fuzz/` for hours.
+//! Fuzzing entry points for everything that a node reads from its files and from peers. Each function must return for
+//! arbitrary input. The tests below run them briefly; the targets in `fuzz/` run them for hours.
 
 use std::{io::Write as _, slice, sync::Mutex};
 
@@ -14,28 +14,27 @@ use crate::{
     sync::lock,
 };
 
-/// The payload of a record of the log.
+/// Decodes the payload of a log record.
 ///
 /// # Panics
 ///
-/// When a payload does not survive its encoding.
+/// Panics if a payload does not round-trip.
 pub fn record(bytes: &[u8]) {
     let Ok(payload) = EncodedPayload::decode(bytes) else { return };
-    let mut again = Vec::new();
-    payload.encode(&mut again).expect("writing into memory does not fail");
-    assert!(bytes.starts_with(&again), "a payload has one form");
+    let mut encoded = Vec::new();
+    payload.encode(&mut encoded).expect("writing into memory does not fail");
+    assert!(bytes.starts_with(&encoded), "a payload has only one encoding");
     if let Ok(Payload::Normal(batch)) = payload.into_payload() {
         batch.commands().for_each(drop);
     }
 }
 
-/// The commands of a batch.
+/// Decodes the commands of a batch.
 pub fn batch(bytes: &[u8]) {
     CommandBatch::from_bytes(bytes.to_vec().into()).commands().for_each(drop);
 }
 
-/// The acknowledged positions of all storages, and the mark of how far the log is durable, also with matching
-/// checksums.
+/// Decodes the acknowledged positions and the durable mark, with and without a valid checksum.
 pub fn notes(bytes: &[u8]) {
     drop(acked_positions::decode(bytes));
     drop(acked_positions::decode(&[bytes, &Sha256::digest(bytes)].concat()));
@@ -45,7 +44,7 @@ pub fn notes(bytes: &[u8]) {
     }
 }
 
-/// A list of changes, and one with these bytes as its content.
+/// Decodes a change list, using the input both as the compressed list and as its content.
 pub fn changes(bytes: &[u8]) {
     for body in [Ok(bytes.to_vec()), compression::compress(bytes)].into_iter().flatten().map(Bytes::from) {
         if let Ok(newest) = NewestLists::of(slice::from_ref(&body)) {
@@ -54,30 +53,30 @@ pub fn changes(bytes: &[u8]) {
     }
 }
 
-/// A whole or partial snapshot file, which must be loaded or set aside.
+/// Opens a complete and a partial snapshot file, which must be either loaded or set aside.
 ///
 /// # Panics
 ///
-/// When the folder for temporary files cannot be used.
+/// Panics if the temporary directory cannot be used.
 pub fn snapshot(bytes: &[u8]) {
-    // The folder is the same for all threads.
+    // All threads share the directory.
     static FOLDER: Mutex<()> = Mutex::new(());
     let _guard = lock(&FOLDER);
     let root = std::env::temp_dir().join(format!("revolve-fuzz-{}", std::process::id()));
-    std::fs::create_dir_all(&root).expect("a folder for temporary files");
+    std::fs::create_dir_all(&root).expect("the temporary directory is writable");
     let path = root.join(format!("{:020}-{:020}.snapshot", 1, 1));
-    let mut file = std::fs::File::create(&path).expect("a file of ours");
-    file.write_all(bytes).expect("a file of ours");
-    let folder = SnapshotFolder::open(root.clone()).expect("the folder itself is sound");
-    if let Some(snapshot) = folder.newest() {
+    let mut file = std::fs::File::create(&path).expect("the snapshot file can be created");
+    file.write_all(bytes).expect("the snapshot file is writable");
+    let dir = SnapshotFolder::open(root.clone()).expect("the snapshot directory can be opened");
+    if let Some(snapshot) = dir.newest() {
         drop(snapshot.load());
     }
-    std::fs::write(root.join("snapshot.part"), bytes).expect("a file of ours");
-    drop(folder.partial());
-    std::fs::remove_dir_all(root).expect("a folder of ours");
+    std::fs::write(root.join("snapshot.part"), bytes).expect("the partial snapshot is writable");
+    drop(dir.partial());
+    std::fs::remove_dir_all(root).expect("the temporary directory can be removed");
 }
 
-/// A message of a peer; the first byte chooses which.
+/// Decodes a peer message. The first byte selects the message type.
 pub fn peer(bytes: &[u8]) {
     crate::peer::fuzz::message(bytes);
 }
@@ -133,19 +132,19 @@ mod tests {
     }
 
     #[test]
-    fn records_of_any_content_are_read_or_refused() {
+    fn arbitrary_log_records_are_decoded_or_rejected() {
         let mut blank = Vec::new();
         EncodedPayload::new(&Payload::Blank).encode(&mut blank).unwrap();
         survives(INPUTS, vec![payload(), blank], record);
     }
 
     #[test]
-    fn batches_of_any_content_are_read_or_refused() {
+    fn arbitrary_batches_are_decoded_or_rejected() {
         survives(INPUTS, vec![joined().bytes().to_vec()], batch);
     }
 
     #[test]
-    fn notes_of_any_content_are_read_or_refused() {
+    fn arbitrary_position_files_are_decoded_or_rejected() {
         let acked = AckedPosition { node: 1, term: 3, last: Some((3, 50)) };
         let positions = BTreeMap::from([(Uuid::from_u128(1), acked), (Uuid::from_u128(2), acked)]);
         let mark = [3_u64, 3, 51].into_iter().flat_map(u64::to_le_bytes).chain([0; 8]);
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_any_content_are_read_or_refused() {
+    fn arbitrary_change_lists_are_decoded_or_rejected() {
         let mut state = State::default();
         for command in commands() {
             state.apply(&command).unwrap();
@@ -164,21 +163,21 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_of_any_content_are_loaded_or_set_aside() {
-        let folder = tempfile::tempdir().unwrap();
+    fn arbitrary_snapshots_are_loaded_or_set_aside() {
+        let dir = tempfile::tempdir().unwrap();
         let mut state = State::default();
         for command in commands() {
             state.apply(&command).unwrap();
         }
         let position = StatePosition { digest: state.digest(), ..StatePosition::default() };
-        SnapshotFolder::open(folder.path().to_path_buf()).unwrap().write(&state, position).unwrap();
-        let file = std::fs::read_dir(folder.path()).unwrap().next().unwrap().unwrap().path();
-        // Each trial makes files durable, as a node does.
+        SnapshotFolder::open(dir.path().to_path_buf()).unwrap().write(&state, position).unwrap();
+        let file = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
+        // Use fewer inputs, because each one syncs files as a real node does.
         survives(INPUTS / 20, vec![std::fs::read(file).unwrap()], snapshot);
     }
 
     #[test]
-    fn messages_of_peers_of_any_content_are_read_or_refused() {
+    fn arbitrary_peer_messages_are_decoded_or_rejected() {
         let id = || Some(v1::PeerLogId { term: 3, index: u64::MAX });
         let ballot = || Some(v1::PeerBallot { term: 3, node: 1, committed: true });
         let entry = v1::PeerEntry { id: id(), tag: 1, body: joined().bytes().clone() };

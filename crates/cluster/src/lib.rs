@@ -1,6 +1,6 @@
-//! Replicates the state with Raft: a durable log, the materialised state, snapshots and the peer network behind one
-//! handle, [`Cluster`], to propose, read and watch. It acknowledges nothing that a quorum has not made durable, and
-//! shows no type of the libraries that it uses.
+//! Replicates the state with Raft. The durable log, the applied state, snapshots and the peer network sit behind one
+//! handle, [`Cluster`], which proposes commands, reads the state and watches for changes. A write is acknowledged only
+//! after a quorum has made it durable. The public API exposes no types of the underlying libraries.
 
 mod background;
 mod clock;
@@ -28,15 +28,16 @@ pub mod trace;
 
 pub use error::{NodeOperationError, ProposeError, ReadError, StartError};
 pub use machine::Progress;
-pub use node::{Cluster, FoundingNode, Part, Status, examine, found, read_ledger};
+pub use node::{Cluster, FoundingNode, InspectError, Part, Status, examine, found, read_ledger};
 pub use peer::{Admission, ExclusionReason, PeerStatus, RefusedPeer};
 pub use raft::COMMAND_BYTES;
 pub use settings::{Rejoin, Retention, Settings, StateCheck, Timing};
 
-/// The UUID of the storage under `data`, for a new node that asks to join. Creates the folder if there is none.
+/// Returns the storage UUID of the data directory `data`, for a new node's join request. Creates the directory if
+/// needed.
 ///
 /// # Errors
-/// The folder cannot be created, or a node has run on it already.
+/// Fails if the directory cannot be created or a node has already run on it.
 pub fn fresh_storage(data: &std::path::Path) -> std::io::Result<[u8; 16]> {
     Ok(disk::DataFolder::create(data.to_owned())?.unused_storage_id()?.into_bytes())
 }

@@ -1,4 +1,4 @@
-//! Mutation tests: each plants one bug, with which the named test must fail.
+//! Mutation tests: each enables one deliberate bug and checks that the named test fails.
 
 use std::process::Command;
 
@@ -10,12 +10,12 @@ fn an_append_that_is_acknowledged_before_its_flush_is_caught() {
 }
 
 #[test]
-fn a_vote_that_is_given_before_its_flush_is_caught() {
+fn a_vote_that_is_granted_before_its_flush_is_caught() {
     caught(Mutation::VoteUnflushed, "log::tests::nothing_is_acknowledged_before_it_is_durable");
 }
 
 #[test]
-fn a_wiped_node_that_is_let_in_is_caught() {
+fn a_wiped_node_that_is_admitted_is_caught() {
     caught(
         Mutation::WipedVotes,
         "membership::verdict::tests::the_newest_membership_decides_about_the_storage",
@@ -23,14 +23,14 @@ fn a_wiped_node_that_is_let_in_is_caught() {
 }
 
 #[test]
-fn a_node_that_counts_as_a_former_majority_is_caught() {
-    let test = "membership::admission_task::tests::a_wiped_founder_campaigns_when_its_own_log_says_that_it_votes_and_not_before";
+fn campaigning_under_an_outdated_membership_is_caught() {
+    let test = "membership::admission_task::tests::a_wiped_first_node_campaigns_only_once_its_own_log_lists_it_as_a_voter";
     caught(Mutation::FormerMajority, test);
 }
 
 #[test]
 fn a_storage_that_forgets_what_it_acknowledged_is_caught() {
-    caught(Mutation::PromiseForgotten, "membership::verdict::tests::a_storage_that_went_back_is_excluded");
+    caught(Mutation::PromiseForgotten, "membership::verdict::tests::a_rolled_back_storage_is_excluded");
 }
 
 #[test]
@@ -44,13 +44,13 @@ fn an_unknown_command_that_is_skipped_is_caught() {
     caught(Mutation::UnknownSkipped, test);
 }
 
-/// Runs one test of this program in a process with the bug, and in one without it.
+/// Runs one test of this binary twice: it must fail with the bug and pass without it.
 fn caught(bug: Mutation, test: &str) {
     for planted in [Some(bug), None] {
-        let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
+        let mut command = Command::new(std::env::current_exe().expect("the test binary has a path"));
         command.args([test, "--exact"]).env_remove(VARIABLE);
         command.envs(planted.map(|bug| (VARIABLE, bug.name())));
-        let output = command.output().expect("this program starts again");
+        let output = command.output().expect("the test binary can be started");
         let stdout = String::from_utf8_lossy(&output.stdout);
         let expected = if planted.is_some() { "0 passed; 1 failed" } else { "1 passed; 0 failed" };
         assert!(stdout.contains(expected), "`{test}` with {planted:?}: {stdout}");

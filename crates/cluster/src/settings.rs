@@ -1,6 +1,9 @@
-//! The settings of a node, and what they mean for openraft.
+//! Node settings and their translation into an openraft configuration.
 
-use std::{collections::BTreeMap, ops::Range, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, convert::Infallible, error::Error, ops::Range, path::PathBuf, sync::Arc,
+    time::Duration,
+};
 
 use model::{State, name::NodeId};
 
@@ -8,21 +11,21 @@ use crate::error::StartError;
 
 /// Entries between two snapshots.
 const SNAPSHOT_EVERY: u64 = 10_000;
-/// Entries kept behind a snapshot, for followers that lag a little.
+/// Entries kept in the log after a snapshot covers them, for followers that lag slightly.
 const KEPT_ENTRIES: u64 = 2_000;
-/// Bytes of entries kept behind a snapshot.
+/// Size limit for the entries that are kept after a snapshot covers them.
 const KEPT_BYTES: u64 = 8 * 1024 * 1024;
-/// A follower that lags by more is sent a snapshot. Must exceed [`SNAPSHOT_EVERY`].
+/// A follower that lags by more entries than this is sent a snapshot. Must exceed [`SNAPSHOT_EVERY`].
 const LAG_ENTRIES: u64 = 20_000;
 /// Entries purged at a time.
 const PURGE_ENTRIES: u64 = 512;
-/// Entries in one append to a follower; their bytes are bounded by the log.
+/// Maximum entries in one append to a follower. The log store limits their total size.
 const APPEND_ENTRIES: u64 = 300;
-/// Nodes have different election timeouts, of which there are this many: two nodes that campaign at once would split
-/// the votes, and there would be no leader before the next timeout.
+/// Number of distinct election timeouts. Nodes get different timeouts, because two nodes that campaign at the same time
+/// would split the vote and leave the cluster without a leader until the next timeout.
 pub(crate) const ELECTION_SLOTS: u64 = 5;
 pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// Longest time for a snapshot to be sent and installed.
+/// Timeout for sending and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
@@ -30,33 +33,36 @@ pub struct Settings {
     pub node: NodeId,
     /// The peer address, `host:port`, of every node of the cluster, this one included.
     pub peers: BTreeMap<NodeId, String>,
-    /// The data folder. No two nodes may share it.
+    /// The data directory. It must not be shared with another node.
     pub data: PathBuf,
     pub timing: Timing,
     pub retention: Retention,
-    /// How this node rejoins when its storage is not the one that the cluster knows.
+    /// How this node rejoins if its storage is not the one registered in the cluster.
     pub rejoin: Rejoin,
-    /// Checks the stored state before this node takes part in anything.
+    /// Validates the stored state before this node participates in the cluster.
     pub check: StateCheck,
-    /// Longest time a proposal or a linearizable read may take, waiting for a leader included.
+    /// Timeout for a proposal or a linearizable read, including the wait for a leader.
     pub timeout: Duration,
-    /// Lifetime of the certificate of this node; it is renewed when a third of that is left.
+    /// Lifetime of this node's certificate. It is renewed when a third of the lifetime is left.
     pub certificate_lifetime: Duration,
 }
 
-/// Decides whether this node can work with its stored state; the error says why not and what to do.
+/// Checks that this node can work with its stored state. The error should explain the problem and the fix.
 #[derive(Clone)]
 pub struct StateCheck(Arc<Check>);
 
-type Check = dyn Fn(&State) -> Result<(), String> + Send + Sync;
+type Check = dyn Fn(&State) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync;
 
 impl StateCheck {
-    pub fn new(check: impl Fn(&State) -> Result<(), String> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(check))
+    pub fn new<E>(check: impl Fn(&State) -> Result<(), E> + Send + Sync + 'static) -> Self
+    where
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        Self(Arc::new(move |state: &State| check(state).map_err(Into::<Box<dyn Error + Send + Sync>>::into)))
     }
 
     pub(crate) fn pass(&self, state: &State) -> Result<(), StartError> {
-        (self.0)(state).map_err(StartError::Unfit)
+        (self.0)(state).map_err(|error| StartError::Unfit(error.to_string()))
     }
 }
 
@@ -66,33 +72,33 @@ impl std::fmt::Debug for StateCheck {
     }
 }
 
-/// Heartbeats and elections. All nodes of a cluster should have the same.
+/// Heartbeat and election timing. It should be the same on all nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval of the heartbeats of a leader.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower campaigns when it has heard nothing from its leader for `election_min + election_max` to `2 *
-    /// election_max`, depending on its id.
+    /// A follower campaigns after its leader has been silent for between `election_min + election_max` and
+    /// `2 * election_max`, depending on the follower's id.
     pub election_min: Duration,
     pub election_max: Duration,
 }
 
 impl Timing {
-    /// The range in milliseconds from which openraft draws the election timeout of `node`. Its end is the lease of the
-    /// leader as well, and the timeout begins when the lease has expired.
+    /// Returns the range, in milliseconds, from which openraft picks the election timeout of `node`. The end of the
+    /// range is also the leader lease, and the timeout starts when the lease expires.
     fn election_timeout(&self, node: NodeId) -> Range<u64> {
         let (shortest, longest) = (millis(self.election_min), millis(self.election_max));
         let slot = longest.saturating_sub(shortest) / ELECTION_SLOTS;
-        // Where there are more nodes than slots, chance decides between those that share one.
-        let random = (slot / 2).max(1);
-        let silence = shortest + longest + node.0 % ELECTION_SLOTS * slot + random;
+        // With more nodes than slots, the jitter breaks ties between nodes that share a slot.
+        let jitter = (slot / 2).max(1);
+        let silence = shortest + longest + node.0 % ELECTION_SLOTS * slot + jitter;
         let end = silence.div_ceil(2);
-        end - random..end
+        end - jitter..end
     }
 }
 
 impl Default for Timing {
-    /// For a local network and a disk that syncs within 60 ms: a lost leader is replaced after 1 to 1.2 s.
+    /// Tuned for a local network and a disk that syncs within 60 ms. A failed leader is replaced after 1 to 1.2 s.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
@@ -102,15 +108,15 @@ impl Default for Timing {
     }
 }
 
-/// When snapshots are made and how much log is kept behind them.
+/// Controls when snapshots are taken and how much of the log is kept afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// Entries between two snapshots.
     pub snapshot_every: u64,
-    /// Entries kept behind a snapshot, for followers that lag a little.
+    /// Entries kept in the log after a snapshot covers them, for followers that lag slightly.
     pub kept_entries: u64,
-    /// About how many bytes of entries are kept behind a snapshot at most. A snapshot is also made when the entries
-    /// since the last one take much more than this, see `replicate/trim.rs`.
+    /// Approximate size limit for those entries. A snapshot is also taken when the entries since the last one are much
+    /// larger than this; see `replicate/trim.rs`.
     pub kept_bytes: u64,
 }
 
@@ -120,10 +126,10 @@ impl Default for Retention {
     }
 }
 
-/// How a node rejoins whose disk was wiped, rolled back or damaged beyond reading. It always does so as a learner.
+/// How a node rejoins after its disk was wiped, rolled back or became unreadable. It always rejoins as a learner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Rejoin {
-    /// By itself, as soon as the other voters form a majority without it.
+    /// Automatically, as soon as the other voters form a majority without it.
     #[default]
     Automatic,
     /// When an operator permits it.
@@ -140,7 +146,7 @@ impl Settings {
             timing: Timing::default(),
             retention: Retention::default(),
             rejoin: Rejoin::default(),
-            check: StateCheck::new(|_| Ok(())),
+            check: StateCheck::new(|_| Ok::<_, Infallible>(())),
             timeout: Duration::from_secs(5),
             certificate_lifetime: CERTIFICATE_LIFETIME,
         }
@@ -153,7 +159,7 @@ impl Settings {
         }
         if heartbeat.is_zero() || election_min < heartbeat * 2 || election_max <= election_min {
             return Err(StartError::Settings(format!(
-                "timing must obey 0 < 2 * heartbeat ({heartbeat:?}) <= election_min ({election_min:?}) < election_max \
+                "timing must satisfy 0 < 2 * heartbeat ({heartbeat:?}) <= election_min ({election_min:?}) < election_max \
                  ({election_max:?})",
             )));
         }
@@ -179,10 +185,10 @@ impl Settings {
     }
 }
 
-/// A peer that does not answer is retried at the interval of the heartbeats. With the growing pauses that are the
-/// default, a peer that is back would get no entries for up to a second, and writes that need it would wait.
+/// Retries an unresponsive peer at the heartbeat interval. With the default increasing backoff, a peer that has
+/// recovered would get no entries for up to a second, which would delay writes that need it for a quorum.
 fn constant_backoff(heartbeat: Duration) -> String {
-    // openraft continues as the last three pauses do.
+    // openraft extrapolates further delays from the last three.
     vec![format!("{}ms", millis(heartbeat)); 3].join(" ")
 }
 
@@ -199,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_does_not_answer_is_retried_with_every_heartbeat() {
+    fn an_unresponsive_peer_is_retried_at_the_heartbeat_interval() {
         let mut settings = settings();
         settings.timing.heartbeat = Duration::from_millis(70);
         assert_eq!(settings.raft_config().unwrap().backoff, "70ms 70ms 70ms");
@@ -223,7 +229,7 @@ mod tests {
             }
         }
         let narrow = Timing { election_max: Duration::from_millis(401), ..Timing::default() };
-        assert!(!narrow.election_timeout(NodeId(1)).is_empty(), "openraft draws from it");
+        assert!(!narrow.election_timeout(NodeId(1)).is_empty(), "openraft needs a non-empty range");
     }
 
     #[test]

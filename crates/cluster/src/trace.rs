@@ -1,22 +1,22 @@
-//! Spans of proposals. `propose` lasts as long as the caller waits. `entry` is the log entry with the command: a child
-//! of the first proposal in it, and following from the others. Inside it, `append` lasts until the entry is durable on
-//! this node, `commit` until it is durable on a majority, and `apply` until there is an outcome. They cost nothing
-//! while no subscriber wants them.
+//! Tracing spans for proposals. They cost nothing unless a subscriber enables them.
+//!
+//! `propose` lasts as long as the caller waits. `entry` covers the log entry that contains the command; it is a child
+//! of the entry's first proposal and follows from the others. Inside it, `append` lasts until the entry is durable on
+//! this node, `commit` until it is durable on a majority, and `apply` until there is an outcome.
 
 use tracing::{Span, debug_span};
 
 use crate::raft::Payload;
 
-/// The target of all spans. A log filter must name it to see them: `revolve::trace=debug`.
+/// The target of all spans. Enable them with the log filter `revolve::trace=debug`.
 pub const TARGET: &str = "revolve::trace";
 
 tokio::task_local! {
-    /// The trace of what this task proposes, in the format of W3C's `traceparent`. It is sent to the leader with a
-    /// proposal.
+    /// The W3C `traceparent` of this task's proposals. It is forwarded to the leader with each proposal.
     pub static ORIGIN: String;
 }
 
-/// The trace of this task; empty when it has none.
+/// Returns this task's trace context, or an empty string if it has none.
 pub(crate) fn current_trace() -> String {
     ORIGIN.try_with(Clone::clone).unwrap_or_default()
 }
@@ -25,7 +25,7 @@ pub(crate) fn propose(command: &'static str, forwarded: bool, trace: &str) -> Sp
     debug_span!(target: TARGET, "propose", command, forwarded, origin = trace)
 }
 
-/// A span that is closed inside its parent, so that a log line of its end names the parent.
+/// A span that is closed inside its parent, so that its close event names the parent.
 pub(crate) struct ChildSpan {
     parent: Span,
     span: Option<Span>,
@@ -48,7 +48,7 @@ impl Drop for ChildSpan {
     }
 }
 
-/// The span of the entry with these proposals.
+/// Creates the span of the log entry that contains these proposals.
 pub(crate) fn entry<'a>(proposals: impl ExactSizeIterator<Item = &'a Span>) -> ChildSpan {
     let commands = proposals.len();
     let mut proposals = proposals.filter(|span| !span.is_disabled());
@@ -60,7 +60,7 @@ pub(crate) fn entry<'a>(proposals: impl ExactSizeIterator<Item = &'a Span>) -> C
     ChildSpan::new(first, entry)
 }
 
-/// The span of forwarding a proposal to the leader.
+/// Creates the span for forwarding a proposal to the leader.
 pub(crate) fn forward(proposal: &Span, leader: u64) -> ChildSpan {
     if proposal.is_disabled() {
         return ChildSpan::new(proposal, Span::none());
@@ -68,7 +68,7 @@ pub(crate) fn forward(proposal: &Span, leader: u64) -> ChildSpan {
     ChildSpan::new(proposal, debug_span!(target: TARGET, parent: proposal, "forward", leader))
 }
 
-/// The span of making an entry durable; `None` when the entry is not traced.
+/// Creates the span for making an entry durable. Returns `None` if the entry is not traced.
 pub(crate) fn append(payload: &Payload, index: u64) -> Option<ChildSpan> {
     match payload {
         Payload::Normal(batch) if !batch.span().is_disabled() => {

@@ -1,4 +1,4 @@
-//! The data folder of a node: where everything lies in it, which storage it is, and whether its content may be used.
+//! A node's data directory: its layout, its storage id, and the markers that say whether its content may be used.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -14,7 +14,7 @@ use super::{create_folder, remove_if_exists, sync_folder, write_durably};
 pub(crate) struct DataFolder(PathBuf);
 
 impl DataFolder {
-    /// Creates the folder if there is none.
+    /// Creates the directory if it does not exist.
     pub(crate) fn create(root: PathBuf) -> io::Result<Self> {
         create_folder(&root)?;
         Ok(Self(root))
@@ -40,7 +40,7 @@ impl DataFolder {
         self.0.join("ledger")
     }
 
-    /// What the storages of all members are known to have acknowledged.
+    /// The file with the acknowledged positions of all members' storages.
     pub(crate) fn acked_positions(&self) -> PathBuf {
         self.0.join("promises")
     }
@@ -50,7 +50,7 @@ impl DataFolder {
         self.0.join("damaged")
     }
 
-    /// Marks the content of the folder as wrong: it is not used again.
+    /// Marks the directory's content as wrong, so that it is not used again.
     pub(crate) fn quarantine(&self, reason: &str) -> io::Result<()> {
         write_durably(&self.quarantined(), reason.as_bytes())
     }
@@ -67,33 +67,33 @@ impl DataFolder {
         self.0.join("quarantined")
     }
 
-    /// Whether a restore into this folder has begun, and not ended.
+    /// Returns whether a restore into this directory was started but not finished.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.restoring().exists()
     }
 
-    /// Locks an empty folder for a restore, or one that a restore has left when it was broken off, and removes that. The folder is marked
-    /// until [`Self::finish_restore`].
+    /// Locks the directory for a restore. It must be empty or contain an interrupted restore, which is removed. The
+    /// directory stays marked as unfinished until [`Self::finish_restore`].
     pub(crate) fn begin_restore(&self) -> io::Result<FolderLock> {
-        let is_used = || io::Error::new(io::ErrorKind::AlreadyExists, "the data folder is not empty");
-        let mark = self.restoring();
+        let not_empty = || io::Error::new(io::ErrorKind::AlreadyExists, "the data directory is not empty");
+        let marker = self.restoring();
         if !self.is_unfinished() {
             if fs::read_dir(&self.0)?.next().is_some() {
-                return Err(is_used());
+                return Err(not_empty());
             }
-            File::create(&mark)?.sync_all()?;
+            File::create(&marker)?.sync_all()?;
             sync_folder(&self.0)?;
         }
         let lock = self.lock()?;
-        // Another restore may have ended since.
+        // Another restore may have finished in the meantime.
         if !self.is_unfinished() {
-            return Err(is_used());
+            return Err(not_empty());
         }
         for entry in fs::read_dir(&self.0)? {
             let path = entry?.path();
             if path.is_dir() {
                 fs::remove_dir_all(path)?;
-            } else if path != mark && !path.ends_with("lock") {
+            } else if path != marker && !path.ends_with("lock") {
                 fs::remove_file(path)?;
             }
         }
@@ -110,18 +110,19 @@ impl DataFolder {
         self.0.join("restoring")
     }
 
-    /// Sets log, state and snapshots aside and continues as a new storage. What was set aside before is deleted.
+    /// Sets the log, state and snapshots aside and continues as a new storage. Data that was set aside earlier is
+    /// deleted.
     pub(crate) fn start_over(&self) -> io::Result<()> {
-        // First, so that a crash half way does not leave the old identity with less than it acknowledged.
+        // Do this first, so that a crash partway cannot leave the old storage id with less data than it acknowledged.
         self.renew_storage_id()?;
         let aside = self.damaged();
         if aside.exists() {
             fs::remove_dir_all(&aside)?;
         }
         create_folder(&aside)?;
-        for folder in [self.log(), self.state(), self.snapshots()] {
-            if let Some(name) = folder.file_name().filter(|_| folder.exists()) {
-                fs::rename(&folder, aside.join(name))?;
+        for dir in [self.log(), self.state(), self.snapshots()] {
+            if let Some(name) = dir.file_name().filter(|_| dir.exists()) {
+                fs::rename(&dir, aside.join(name))?;
             }
         }
         sync_folder(&aside)?;
@@ -129,8 +130,7 @@ impl DataFolder {
         sync_folder(&self.0)
     }
 
-    /// The UUID of this storage, created when it is first asked for. A folder that was wiped or replaced has another
-    /// one.
+    /// Returns the UUID of this storage, creating it on first use. A wiped or replaced directory gets a different one.
     pub(crate) fn storage_id(&self) -> io::Result<Uuid> {
         match fs::read_to_string(self.0.join("identity")) {
             Ok(text) => {
@@ -141,7 +141,7 @@ impl DataFolder {
         }
     }
 
-    /// Gives this storage another UUID, for which nothing was ever acknowledged.
+    /// Gives this storage a new UUID, for which nothing has been acknowledged.
     pub(crate) fn renew_storage_id(&self) -> io::Result<Uuid> {
         let id = Uuid::new_v4();
         write_durably(&self.0.join("identity"), format!("{id}\n").as_bytes())?;
@@ -151,37 +151,37 @@ impl DataFolder {
     /// The storage UUID for a new node. Fails if a node has already run on it.
     pub(crate) fn unused_storage_id(&self) -> io::Result<Uuid> {
         if self.log().exists() {
-            let message = format!("`{}` holds the data of a node already", self.0.display());
+            let message = format!("`{}` already contains a node's data", self.0.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
         self.storage_id()
     }
 
-    /// Takes the folder for this process: no two nodes may write to one.
+    /// Locks the directory for this process, so that two nodes never write to it.
     pub(crate) fn lock(&self) -> io::Result<FolderLock> {
         let file = File::options().create(true).truncate(false).write(true).open(self.0.join("lock"))?;
         match file.try_lock() {
             Ok(()) => Ok(FolderLock(file)),
             Err(TryLockError::WouldBlock) => {
-                Err(io::Error::new(io::ErrorKind::WouldBlock, "another process uses this folder"))
+                Err(io::Error::new(io::ErrorKind::WouldBlock, "another process is using this directory"))
             }
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
 }
 
-/// Released when dropped, and when the process ends in whatever way.
+/// Released when it is dropped or the process exits for any reason.
 #[derive(Debug)]
-pub(crate) struct FolderLock(#[expect(dead_code, reason = "it is held, not used")] File);
+pub(crate) struct FolderLock(#[expect(dead_code, reason = "the file is only kept open for its lock")] File);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_locked_by_one_at_a_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = DataFolder::create(folder.path().to_path_buf()).unwrap();
+    fn the_directory_lock_is_exclusive() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataFolder::create(dir.path().to_path_buf()).unwrap();
         let locked = data.lock().unwrap();
         assert_eq!(data.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         drop(locked);
@@ -189,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_that_was_broken_off_is_known_and_begins_anew() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = DataFolder::create(folder.path().to_path_buf()).unwrap();
+    fn an_interrupted_restore_is_detected_and_can_be_restarted() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataFolder::create(dir.path().to_path_buf()).unwrap();
         let begun = data.begin_restore().unwrap();
         fs::create_dir(data.log()).unwrap();
         assert_eq!(data.begin_restore().unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        assert!(data.log().exists(), "nobody removes what another restore writes");
+        assert!(data.log().exists(), "a running restore keeps its files");
         drop(begun);
         assert!(data.is_unfinished());
         let _again = data.begin_restore().unwrap();
@@ -206,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn the_id_of_a_storage_stays_and_a_wiped_one_has_another() {
-        let folder = tempfile::tempdir().unwrap();
-        let data = DataFolder::create(folder.path().join("a/b")).unwrap();
+    fn the_storage_id_is_stable_until_the_directory_is_wiped() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataFolder::create(dir.path().join("a/b")).unwrap();
         let first = data.storage_id().unwrap();
         assert_eq!(data.storage_id().unwrap(), first);
-        fs::remove_dir_all(folder.path().join("a")).unwrap();
-        let data = DataFolder::create(folder.path().join("a/b")).unwrap();
+        fs::remove_dir_all(dir.path().join("a")).unwrap();
+        let data = DataFolder::create(dir.path().join("a/b")).unwrap();
         assert_ne!(data.storage_id().unwrap(), first);
     }
 }

@@ -1,4 +1,4 @@
-//! The few file operations that must be durable, and what their errors mean.
+//! Durable file operations and helpers for classifying I/O errors.
 
 use std::{
     fs::{self, File},
@@ -11,18 +11,18 @@ use nix::{
     fcntl::{FallocateFlags, fallocate},
 };
 
-/// Creates a folder whose name survives a power loss.
-pub(crate) fn create_folder(folder: &Path) -> io::Result<()> {
-    let missing = folder.ancestors().take_while(|level| !level.as_os_str().is_empty() && !level.exists());
+/// Creates a directory and syncs its parents, so that it survives a power loss.
+pub(crate) fn create_folder(dir: &Path) -> io::Result<()> {
+    let missing = dir.ancestors().take_while(|level| !level.as_os_str().is_empty() && !level.exists());
     let missing: Vec<_> = missing.collect();
-    fs::create_dir_all(folder)?;
-    missing.into_iter().chain([folder]).filter_map(Path::parent).try_for_each(sync_folder)
+    fs::create_dir_all(dir)?;
+    missing.into_iter().chain([dir]).filter_map(Path::parent).try_for_each(sync_folder)
 }
 
-/// Makes the names in a folder durable.
-pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
-    let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
-    File::open(folder)?.sync_all()
+/// Makes the entries of a directory durable.
+pub(crate) fn sync_folder(dir: &Path) -> io::Result<()> {
+    let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+    File::open(dir)?.sync_all()
 }
 
 /// Writes a small file so that either the old or the new content survives a crash.
@@ -42,21 +42,21 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Allocates disk space for the first `length` bytes of a file. File systems that cannot do that are no error: there
-/// each write has to find its own space.
+/// Allocates disk space for the first `length` bytes of a file. Does nothing on file systems without `fallocate`, where
+/// each write allocates its own space.
 pub(crate) fn preallocate(file: &File, flags: FallocateFlags, length: u64) -> io::Result<()> {
     let length = i64::try_from(length).map_err(io::Error::other)?;
     loop {
         match fallocate(file, flags, 0, length) {
             Ok(()) | Err(Errno::EOPNOTSUPP) => return Ok(()),
-            // On tmpfs a signal interrupts it with older kernels.
+            // On older kernels, a signal can interrupt the call on tmpfs.
             Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// Whether the disk was full. What was written before is unharmed then, and the write may be tried again.
+/// Returns whether the error means that the disk is full. Earlier writes are then intact, and the write can be retried.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

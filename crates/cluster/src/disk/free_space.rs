@@ -1,6 +1,6 @@
-//! Free space on the disk. Before the disk is full this node refuses new proposals, and a little later, as a follower,
-//! commands as well. Votes, changes of the leader, cleaning up, reads and the feed continue: a reserve file is deleted
-//! to make space for them. When there is enough space again, everything resumes by itself.
+//! Monitors free disk space. As the disk fills up, this node first rejects new proposals and then, as a follower, also
+//! commands from the leader. Votes, leader changes, cleanup, reads and the feed keep working, because a reserve file is
+//! deleted to make space for them. Normal operation resumes automatically once there is enough space.
 
 use std::{
     collections::BTreeMap,
@@ -23,23 +23,23 @@ use super::{preallocate, remove_if_exists};
 use crate::{background::blocking, sync::lock};
 
 const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
-/// With less than this, reserve included, the node refuses proposals.
+/// Below this much free space, including the reserve, the node rejects proposals.
 const LOW_BYTES: u64 = 32 * 1024 * 1024;
-/// With less than this it refuses commands from the leader too. All entries that may be under way fit between the two
-/// limits, so that none of them keeps a new leader from committing the first entry of its term.
+/// Below this, the node also rejects commands from the leader. All in-flight entries fit between the two limits, so
+/// none of them can prevent a new leader from committing the first entry of its term.
 const SCARCE_BYTES: u64 = 12 * 1024 * 1024;
-/// With less than this beside the reserve, the reserve is deleted.
+/// Below this much free space, excluding the reserve, the reserve is deleted.
 const EMPTY_BYTES: u64 = 4 * 1024 * 1024;
-/// A measurement of at least this much is valid for [`VALID_FOR`]: far less is written meanwhile.
+/// A measurement of at least this much is cached for [`VALID_FOR`], because far less can be written in that time.
 const AMPLE_BYTES: u64 = 256 * 1024 * 1024;
 const VALID_FOR: Duration = Duration::from_millis(20);
-/// Wait between two measurements when nothing is written.
+/// Interval between measurements while nothing is written.
 const MEASURE_EVERY: Duration = Duration::from_millis(250);
 
-/// Free space on the disk of this node, and whether the others have any.
+/// Tracks this node's free disk space and whether its peers' disks are full.
 #[derive(Debug)]
 pub(crate) struct FreeSpace {
-    folder: PathBuf,
+    dir: PathBuf,
     reserve: PathBuf,
     /// Bytes, as last measured.
     free: AtomicU64,
@@ -53,12 +53,12 @@ pub(crate) struct FreeSpace {
 }
 
 impl FreeSpace {
-    /// Measures the file system of `folder`, in which the reserve file is kept.
-    pub(crate) fn open(folder: PathBuf) -> io::Result<Arc<Self>> {
-        let reserve = folder.join("reserve");
+    /// Measures the file system of `dir`, in which the reserve file is kept.
+    pub(crate) fn open(dir: PathBuf) -> io::Result<Arc<Self>> {
+        let reserve = dir.join("reserve");
         let space = Self {
             reserve,
-            folder,
+            dir,
             free: AtomicU64::new(u64::MAX),
             measured_at_us: AtomicU64::new(0),
             opened: Instant::now(),
@@ -69,8 +69,8 @@ impl FreeSpace {
         Ok(Arc::new(space))
     }
 
-    /// Whether proposals are refused, because the disk of this node is full or those of so many others that nothing
-    /// could be committed.
+    /// Returns whether proposals are rejected, because this node's disk is full or so many peers' disks are full that
+    /// nothing could be committed.
     pub(crate) fn refuses_writes(&self) -> bool {
         self.is_low() || self.are_peers_full()
     }
@@ -101,12 +101,12 @@ impl FreeSpace {
         lock(&self.peers_full).get(&node).is_some_and(|full| *full)
     }
 
-    /// Returns the file system's "disk full" error early, once this node refuses proposals.
+    /// Returns a `StorageFull` error as soon as space is low enough for proposals to be rejected.
     pub(crate) fn check(&self) -> io::Result<()> {
         if self.is_low() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// Deletes the reserve if what is about to be written may need its space.
+    /// Deletes the reserve if the next write may need its space.
     pub(crate) fn free_reserve_if_needed(&self) {
         if self.is_ample() {
             return;
@@ -115,11 +115,11 @@ impl FreeSpace {
             .available()
             .and_then(|available| if available < EMPTY_BYTES { self.free_reserve() } else { Ok(()) });
         if let Err(error) = freed {
-            tracing::warn!(%error, "the reserve of the disk was not given back");
+            tracing::warn!(%error, "failed to delete the disk space reserve");
         }
     }
 
-    /// Blocks until there is enough space; returns false as soon as `is_abandoned` says that nobody needs it any more.
+    /// Blocks until there is enough space and returns true. Returns false as soon as `is_abandoned` returns true.
     pub(crate) fn wait_blocking(&self, is_abandoned: impl Fn() -> bool) -> bool {
         loop {
             thread::sleep(MEASURE_EVERY);
@@ -152,25 +152,25 @@ impl FreeSpace {
             let space = Arc::clone(&self);
             let measured = blocking(move || space.measure()).await;
             if let Err(error) = measured {
-                tracing::warn!(%error, "the room on the disk is not known");
+                tracing::warn!(%error, "failed to measure free disk space");
             }
         }
     }
 
-    /// A majority needs half of the others, rounded up, beside this node.
+    /// A majority needs this node plus half of its peers, rounded up.
     fn are_peers_full(&self) -> bool {
         let peers = lock(&self.peers_full);
         let full = peers.values().filter(|full| **full).count();
         full > peers.len() / 2
     }
 
-    /// Free bytes. Where they cannot be measured the last measurement stands; a write finds out.
+    /// Returns the free bytes. If measuring fails, returns the last measurement; a later write will surface the error.
     pub(crate) fn bytes(&self) -> u64 {
         if self.is_ample() {
             return self.free.load(Ordering::Relaxed);
         }
         self.measure().unwrap_or_else(|error| {
-            tracing::warn!(%error, "the room on the disk is not known");
+            tracing::warn!(%error, "failed to measure free disk space");
             self.free.load(Ordering::Relaxed)
         })
     }
@@ -184,7 +184,7 @@ impl FreeSpace {
         micros(self.opened.elapsed())
     }
 
-    /// The reserve counts as free, otherwise deleting it would look like space for more.
+    /// Counts the reserve as free space. Otherwise deleting it would look like new space for proposals.
     fn measure(&self) -> io::Result<u64> {
         let available = self.available()?;
         let reserved = match fs::metadata(&self.reserve) {
@@ -192,27 +192,27 @@ impl FreeSpace {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             Err(error) => return Err(error),
         };
-        let room = available.saturating_add(reserved);
-        let before = self.free.swap(room, Ordering::Relaxed);
+        let free_bytes = available.saturating_add(reserved);
+        let before = self.free.swap(free_bytes, Ordering::Relaxed);
         self.measured_at_us.store(self.elapsed_us(), Ordering::Release);
-        if (before < LOW_BYTES) != (room < LOW_BYTES) {
-            if room < LOW_BYTES {
-                tracing::error!(room, folder = %self.folder.display(), "the disk is full: nothing more is taken on");
+        if (before < LOW_BYTES) != (free_bytes < LOW_BYTES) {
+            if free_bytes < LOW_BYTES {
+                tracing::error!(room = free_bytes, folder = %self.dir.display(), "the disk is full; rejecting writes");
             } else {
-                tracing::info!(room, folder = %self.folder.display(), "there is room on the disk again");
+                tracing::info!(room = free_bytes, folder = %self.dir.display(), "disk space is available again");
             }
         }
         if available < EMPTY_BYTES {
             self.free_reserve()?;
-        } else if room >= LOW_BYTES && reserved == 0 {
+        } else if free_bytes >= LOW_BYTES && reserved == 0 {
             self.create_reserve()?;
         }
-        Ok(room)
+        Ok(free_bytes)
     }
 
     /// Free bytes without the reserve.
     fn available(&self) -> io::Result<u64> {
-        let stat = statvfs(&self.folder).map_err(io::Error::from)?;
+        let stat = statvfs(&self.dir).map_err(io::Error::from)?;
         Ok(stat.blocks_available() * stat.fragment_size())
     }
 
@@ -220,7 +220,7 @@ impl FreeSpace {
         remove_if_exists(&self.reserve)
     }
 
-    /// Where the file system cannot allocate space the reserve stays empty.
+    /// On a file system that cannot preallocate, the reserve file stays empty.
     fn create_reserve(&self) -> io::Result<()> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.reserve)?;
         preallocate(&file, FallocateFlags::empty(), RESERVE_BYTES).or_else(|error| {
@@ -239,9 +239,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ample_measurement_is_valid_for_a_moment_and_a_scarce_one_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut space = Arc::into_inner(FreeSpace::open(folder.path().to_path_buf()).unwrap()).unwrap();
+    fn a_measurement_is_cached_briefly_and_only_if_space_is_ample() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut space = Arc::into_inner(FreeSpace::open(dir.path().to_path_buf()).unwrap()).unwrap();
         let now = space.elapsed_us();
         space.measured_at_us.store(now + micros(VALID_FOR), Ordering::Release);
         space.free.store(AMPLE_BYTES, Ordering::Relaxed);
@@ -251,26 +251,26 @@ mod tests {
         space.free.store(AMPLE_BYTES + 1, Ordering::Relaxed);
         space.opened -= 2 * VALID_FOR;
         space.measured_at_us.store(0, Ordering::Release);
-        assert_ne!(space.bytes(), AMPLE_BYTES + 1, "that was long ago");
+        assert_ne!(space.bytes(), AMPLE_BYTES + 1, "the cached measurement has expired");
     }
 
     #[test]
     fn there_is_a_reserve_and_it_can_be_freed() {
-        let folder = tempfile::tempdir().unwrap();
-        let space = FreeSpace::open(folder.path().to_path_buf()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let space = FreeSpace::open(dir.path().to_path_buf()).unwrap();
         assert!(!space.refuses_writes());
         assert!(space.reserve.exists());
         space.free_reserve().unwrap();
         space.free_reserve().unwrap();
         assert!(!space.reserve.exists());
         space.measure().unwrap();
-        assert!(!space.refuses_writes() && space.reserve.exists(), "with enough space there is one again");
+        assert!(!space.refuses_writes() && space.reserve.exists(), "the reserve is recreated");
     }
 
     #[test]
-    fn what_could_not_be_committed_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let space = FreeSpace::open(folder.path().to_path_buf()).unwrap();
+    fn writes_are_refused_when_too_many_peers_are_full() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = FreeSpace::open(dir.path().to_path_buf()).unwrap();
         space.set_peer_full(NodeId(2), true);
         space.set_peer_full(NodeId(3), false);
         assert!(

@@ -1,7 +1,7 @@
-//! The last known members, kept outside the data folder. A node whose disk was replaced asks them for its cluster,
-//! including those that joined after its configuration was written: it must never form a second one.
+//! The last known members, stored outside the data directory. A node whose disk was replaced contacts them to find its
+//! cluster, so that it never forms a second one. They include members that joined after its configuration was written.
 //!
-//! One line each: node and peer address. A file that cannot be read counts as none.
+//! Each line has a node id and a peer address. An unreadable file is treated as missing.
 
 use std::{
     collections::BTreeMap,
@@ -16,37 +16,37 @@ use model::name::NodeId;
 use super::{remove_if_exists, write_durably};
 use crate::background::blocking;
 
-/// The folder that the file may have for itself. A service can often write nowhere but in its data folder; then systemd
-/// or a second volume provides this one.
+/// Returns the optional dedicated directory for the file. A service can often write only to its data directory, in
+/// which case systemd or a second volume provides this one.
 pub(crate) fn folder(data: &Path) -> PathBuf {
     beside(data, "-members")
 }
 
-/// Where the file may be: in its own folder, or beside the data folder.
+/// Returns the possible locations of the file: in the dedicated directory, or next to the data directory.
 fn candidates(data: &Path) -> [PathBuf; 2] {
     [folder(data).join("members"), beside(data, ".members")]
 }
 
-fn beside(data: &Path, ending: &str) -> PathBuf {
+fn beside(data: &Path, suffix: &str) -> PathBuf {
     let mut name = data.file_name().map_or_else(|| OsString::from("data"), OsString::from);
-    name.push(ending);
+    name.push(suffix);
     data.with_file_name(name)
 }
 
-/// Where the file is written: in its own folder if that exists.
+/// Returns the path to write to. The dedicated directory is preferred if it exists.
 pub(crate) fn path(data: &Path) -> PathBuf {
     let [own, beside] = candidates(data);
     if folder(data).is_dir() { own } else { beside }
 }
 
-/// Reads the file beside the data folder as long as there is none in the other place.
+/// Reads the file from the dedicated directory, falling back to the one next to the data directory.
 pub(crate) fn read(data: &Path) -> BTreeMap<NodeId, String> {
     for path in candidates(data) {
         match fs::read_to_string(&path) {
             Ok(text) => return text.lines().filter_map(parse).collect(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(%error, path = %path.display(), "the members known last cannot be read");
+                tracing::warn!(%error, path = %path.display(), "the members file cannot be read");
             }
         }
     }
@@ -63,22 +63,22 @@ pub(crate) fn write(data: &Path, members: &BTreeMap<NodeId, String>) -> io::Resu
     write_durably(&path(data), text.as_bytes())
 }
 
-/// For a machine that becomes the first node of another cluster.
+/// Removes the file, for a host that becomes the first node of a new cluster.
 pub(crate) fn remove(data: &Path) -> io::Result<()> {
     candidates(data).iter().try_for_each(|path| remove_if_exists(path))
 }
 
-/// What to do when the file cannot be written.
+/// Returns advice for when the file cannot be written.
 pub(crate) fn remedy(data: &Path) -> String {
     let folder = folder(data);
     let folder = folder.display();
     format!(
-        "make the folder `{folder}` and give it to the user of this process: the unit for systemd does that, and a \
+        "create the directory `{folder}` and make this process's user its owner: the systemd unit does this, and a \
          container needs a volume there"
     )
 }
 
-/// Writes the members of a running node, and remembers whether that works.
+/// Writes the members file of a running node, and remembers whether the last write succeeded.
 #[derive(Debug)]
 pub(crate) struct LastMembers {
     data: PathBuf,
@@ -95,24 +95,27 @@ impl LastMembers {
         !self.failed.load(Ordering::Relaxed)
     }
 
-    /// Writes the file and returns whether that succeeded. Only the first failure in a row is logged; the node goes on.
+    /// Writes the file and returns whether that succeeded. Failures are not fatal, and only the first in a row is
+    /// logged.
     pub(crate) async fn write(&self, members: &BTreeMap<NodeId, String>) -> bool {
         let (data, members) = (self.data.clone(), members.clone());
         let written = blocking(move || write(&data, &members)).await;
-        let fails = written.is_err();
-        let failed = self.failed.swap(fails, Ordering::Relaxed);
+        let failed_now = written.is_err();
+        let failed_before = self.failed.swap(failed_now, Ordering::Relaxed);
         match written {
-            Ok(()) if failed => tracing::info!("the members are kept outside the data folder now"),
-            Err(error) if !failed => tracing::error!(
+            Ok(()) if failed_before => {
+                tracing::info!("the members file outside the data directory is writable again")
+            }
+            Err(error) if !failed_before => tracing::error!(
                 %error,
                 path = %path(&self.data).display(),
                 next = remedy(&self.data),
-                "the members cannot be kept outside the data folder: if its disk is replaced, this node will not know \
-                 whom to ask for its cluster",
+                "failed to write the members file outside the data directory: if the disk is replaced, this node will \
+                 not be able to find its cluster",
             ),
             Ok(()) | Err(_) => {}
         }
-        !fails
+        !failed_now
     }
 }
 
@@ -125,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_read_back_also_when_the_data_folder_is_gone() {
+    fn members_are_read_back_when_the_data_directory_is_gone() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("node-1");
         assert!(read(&data).is_empty());
@@ -140,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_folder_of_the_members_is_preferred() {
+    fn the_dedicated_directory_is_preferred() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("revolve");
         let before = BTreeMap::from([(NodeId(2), "b:1".to_owned())]);
@@ -154,10 +157,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_write_is_noticed_and_creating_the_folder_helps() {
+    async fn a_failed_write_is_reported_until_the_directory_is_created() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("revolve");
-        // Makes every write beside the data folder fail: even root cannot write to a folder as to a file.
+        // Make writes next to the data directory fail: even root cannot write to a directory as a file.
         fs::create_dir(folder.path().join("revolve.members")).unwrap();
         let last_members = LastMembers::new(&data);
         assert!(last_members.is_writable());

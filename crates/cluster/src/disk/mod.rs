@@ -1,4 +1,5 @@
-//! The disk of a node: its data folder, durable files, free space, and the members kept outside the data folder.
+//! A node's disk: the data directory, durable file operations, free space, and the members file outside the data
+//! directory.
 
 mod data_folder;
 mod files;

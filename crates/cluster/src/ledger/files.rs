@@ -1,6 +1,6 @@
-//! The files of a ledger. Each begins with magic bytes; then come entries, each behind its length, 32-bit
-//! little-endian. An entry has its own hash, so that torn, damaged and misplaced ones are noticed. A file is named
-//! after its first entry.
+//! The ledger's files. Each file starts with magic bytes, followed by entries that are prefixed with their 32-bit
+//! little-endian length. Each entry contains its own hash, so torn, damaged and misplaced entries are detected. A file
+//! is named after its first entry.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -16,7 +16,7 @@ const MAGIC: &[u8; 8] = b"RVLEDG\0\x01";
 const ENDING: &str = ".ledger";
 /// A file is closed when it has reached this many bytes.
 const FILE_BYTES: u64 = 8 * 1024 * 1024;
-/// An entry longer than this is damaged: its content is bounded far below.
+/// A longer entry is treated as damaged. Valid entries are far smaller.
 const ENTRY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 pub(super) struct LedgerFiles {
@@ -32,16 +32,16 @@ struct CurrentFile {
 }
 
 impl LedgerFiles {
-    pub(super) fn open(folder: &Path, aside: &Path) -> io::Result<Self> {
+    pub(super) fn open(dir: &Path, aside: &Path) -> io::Result<Self> {
         let mut head = LedgerHead::default();
         let mut last = None;
-        let mut paths = paths(folder)?.into_iter();
+        let mut paths = paths(dir)?.into_iter();
         while let Some((_, path)) = paths.next() {
-            let (end, length, whole) = scan(&path, head)?;
+            let (end, length, is_intact) = scan(&path, head)?;
             head = end;
             last = Some((path.clone(), length));
-            if !whole {
-                tracing::error!(path = %path.display(), entry = head.sequence, "the ledger is torn or damaged behind this entry");
+            if !is_intact {
+                tracing::error!(path = %path.display(), entry = head.sequence, "the ledger is torn or damaged after this entry");
                 keep_aside(&path, aside)?;
                 for (_, later) in paths.by_ref() {
                     keep_aside(&later, aside)?;
@@ -62,17 +62,17 @@ impl LedgerFiles {
             }
             None => None,
         };
-        sync_folder(folder)?;
+        sync_folder(dir)?;
         Ok(Self { head, current, dirty: false })
     }
 
     /// Sets all files aside and begins an empty ledger.
-    pub(super) fn set_aside(folder: &Path, aside: &Path) -> io::Result<Self> {
-        for (_, path) in paths(folder)? {
+    pub(super) fn set_aside(dir: &Path, aside: &Path) -> io::Result<Self> {
+        for (_, path) in paths(dir)? {
             keep_aside(&path, aside)?;
             fs::remove_file(path)?;
         }
-        sync_folder(folder)?;
+        sync_folder(dir)?;
         Ok(Self { head: LedgerHead::default(), current: None, dirty: false })
     }
 
@@ -88,15 +88,15 @@ impl LedgerFiles {
         Ok(())
     }
 
-    /// After an error the part that was written to the current file is removed.
-    pub(super) fn append(&mut self, folder: &Path, entries: &[LedgerEntry]) -> io::Result<()> {
+    /// Appends entries. After an error, the partial write to the current file is undone.
+    pub(super) fn append(&mut self, dir: &Path, entries: &[LedgerEntry]) -> io::Result<()> {
         let mut entries = entries;
         while let Some(first) = entries.first() {
             let follows = first.sequence == self.head.sequence + 1;
             let fits = self.current.as_ref().is_some_and(|current| follows && current.length < FILE_BYTES);
             if !fits {
                 self.sync()?;
-                self.current = Some(CurrentFile::create(folder, first.sequence)?);
+                self.current = Some(CurrentFile::create(dir, first.sequence)?);
             }
             let Some(current) = self.current.as_mut() else { return Ok(()) };
             let mut bytes = Vec::new();
@@ -123,20 +123,20 @@ impl LedgerFiles {
 }
 
 impl CurrentFile {
-    fn create(folder: &Path, first: u64) -> io::Result<Self> {
-        let path = folder.join(format!("{first:020}{ENDING}"));
+    fn create(dir: &Path, first: u64) -> io::Result<Self> {
+        let path = dir.join(format!("{first:020}{ENDING}"));
         let mut file = OpenOptions::new().create(true).truncate(true).write(true).open(&path)?;
         file.write_all(MAGIC)?;
-        sync_folder(folder)?;
+        sync_folder(dir)?;
         let file = OpenOptions::new().append(true).open(&path)?;
         Ok(Self { file, length: MAGIC.len() as u64 })
     }
 }
 
-/// The files in order, with the numbers of their first entries.
-fn paths(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+/// Returns the ledger files in order, each with the sequence number of its first entry.
+fn paths(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if let Some(first) = name.strip_suffix(ENDING).and_then(|name| name.parse().ok()) {
@@ -147,7 +147,8 @@ fn paths(folder: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(paths)
 }
 
-/// The last sound entry behind `head`, where it ends, and whether the file ends there too.
+/// Verifies a file's entries, which must follow `head`. Returns the last valid entry, its end offset, and whether the
+/// file ends there too.
 fn scan(path: &Path, mut head: LedgerHead) -> io::Result<(LedgerHead, u64, bool)> {
     let size = fs::metadata(path)?.len();
     let mut entries = match Entries::open(path) {
@@ -172,7 +173,7 @@ fn scan(path: &Path, mut head: LedgerHead) -> io::Result<(LedgerHead, u64, bool)
     Ok((head, length, length == size))
 }
 
-/// Before the first entry of a file some may be missing, which no node had.
+/// Returns whether `entry` validly follows `head`. A file's first entry may follow a gap of entries that no node had.
 fn follows(entry: &LedgerEntry, head: LedgerHead, first: bool) -> bool {
     match entry.check_behind(head) {
         Ok(()) => true,
@@ -192,17 +193,17 @@ fn keep_aside(path: &Path, aside: &Path) -> io::Result<()> {
 }
 
 /// The entry with this number, if there is one.
-pub(super) fn entry(folder: &Path, sequence: u64) -> io::Result<Option<LedgerEntry>> {
+pub(super) fn entry(dir: &Path, sequence: u64) -> io::Result<Option<LedgerEntry>> {
     let Some(before) = sequence.checked_sub(1) else { return Ok(None) };
-    Ok(read(folder, before, 1)?.into_iter().next().filter(|entry| entry.sequence == sequence))
+    Ok(read(dir, before, 1)?.into_iter().next().filter(|entry| entry.sequence == sequence))
 }
 
-/// The entries above `after`, about `bytes` bytes of them.
-pub(super) fn read(folder: &Path, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
-    let paths = paths(folder)?;
-    let begins = paths.partition_point(|(first, _)| *first <= after + 1).saturating_sub(1);
+/// Reads about `bytes` bytes of entries after sequence number `after`.
+pub(super) fn read(dir: &Path, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
+    let paths = paths(dir)?;
+    let first_file = paths.partition_point(|(first, _)| *first <= after + 1).saturating_sub(1);
     let (mut found, mut size) = (Vec::new(), 0);
-    for (_, path) in &paths[begins..] {
+    for (_, path) in &paths[first_file..] {
         for entry in Entries::open(path)? {
             let entry = match entry {
                 Ok(entry) => entry,
@@ -224,8 +225,8 @@ pub(super) fn read(folder: &Path, after: u64, bytes: usize) -> io::Result<Vec<Le
     Ok(found)
 }
 
-pub(super) fn entries(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
-    let paths = paths(folder)?;
+pub(super) fn entries(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
+    let paths = paths(dir)?;
     Ok(paths.into_iter().flat_map(|(_, path)| -> Box<dyn Iterator<Item = io::Result<LedgerEntry>>> {
         match Entries::open(&path) {
             Ok(entries) => Box::new(entries),

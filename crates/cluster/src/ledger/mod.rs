@@ -1,6 +1,6 @@
-//! The node's own copy of the ledger: append-only files beside log and state, which no restore takes back. Applying the
-//! log makes the entries. They are written before the state, so that everything the state has applied is in the ledger;
-//! entries that are missing are made again from the log, or fetched from another node.
+//! The node's own copy of the ledger: append-only files next to the log and the state, which a restore never rolls
+//! back. Entries are produced by applying the log. They are written before the state, so the ledger contains everything
+//! that the state has applied. Missing entries are regenerated from the log or fetched from another node.
 
 mod files;
 
@@ -20,11 +20,11 @@ use files::LedgerFiles;
 
 use crate::{disk::create_folder, sync::lock};
 
-/// Entries that may wait for the disk. Further ones are fetched from another node later.
+/// Maximum number of entries waiting to be written. Further entries are dropped and fetched from another node later.
 const PENDING_MAX: usize = 200_000;
 
 pub(crate) struct Ledger {
-    folder: PathBuf,
+    dir: PathBuf,
     files: Mutex<LedgerFiles>,
     memory: Mutex<Memory>,
 }
@@ -38,25 +38,25 @@ struct Memory {
 }
 
 impl Ledger {
-    /// Opens the ledger under `folder`. Moves damaged files to `aside`, and all of them if they do not match `state`,
-    /// the head in the restored state.
-    pub(crate) fn open(folder: PathBuf, aside: &Path, state: LedgerHead) -> io::Result<Self> {
-        create_folder(&folder)?;
-        let mut files = LedgerFiles::open(&folder, aside)?;
-        let held = files::entry(&folder, state.sequence)?;
-        if held.is_some_and(|held| held.hash != state.hash) {
+    /// Opens the ledger in `dir`, moving damaged files to `aside`. All files are moved if they do not match `state`,
+    /// the ledger head in the restored state.
+    pub(crate) fn open(dir: PathBuf, aside: &Path, state: LedgerHead) -> io::Result<Self> {
+        create_folder(&dir)?;
+        let mut files = LedgerFiles::open(&dir, aside)?;
+        let stored = files::entry(&dir, state.sequence)?;
+        if stored.is_some_and(|stored| stored.hash != state.hash) {
             tracing::error!(
                 sequence = state.sequence,
-                "the ledger is not that of the state: it was set aside"
+                "the ledger does not match the state and was set aside"
             );
-            files = LedgerFiles::set_aside(&folder, aside)?;
+            files = LedgerFiles::set_aside(&dir, aside)?;
         }
         let memory = Memory { head: files.head(), pending: VecDeque::new() };
-        Ok(Self { folder, files: Mutex::new(files), memory: Mutex::new(memory) })
+        Ok(Self { dir, files: Mutex::new(files), memory: Mutex::new(memory) })
     }
 
-    /// Takes entries that were made by applying the log. Leaves out those that are here already, and those behind a
-    /// gap, which are fetched later.
+    /// Queues entries that were produced by applying the log. Skips entries that are already present, and entries after
+    /// a gap, which are fetched later.
     pub(crate) fn append(&self, entries: Vec<LedgerEntry>) {
         let mut memory = self.memory();
         for entry in entries {
@@ -74,7 +74,7 @@ impl Ledger {
         files.sync()
     }
 
-    /// Writes all entries, so that they survive the end of this process, though not yet a power loss.
+    /// Writes all pending entries without syncing, so that they survive a process exit but not yet a power loss.
     pub(crate) fn write_pending(&self) -> io::Result<()> {
         let mut files = lock(&self.files);
         self.write(&mut files)
@@ -86,7 +86,7 @@ impl Ledger {
 
     fn write(&self, files: &mut LedgerFiles) -> io::Result<()> {
         let pending: Vec<LedgerEntry> = self.memory().pending.iter().cloned().collect();
-        files.append(&self.folder, &pending)?;
+        files.append(&self.dir, &pending)?;
         self.memory().pending.drain(..pending.len());
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Ledger {
         self.memory().head
     }
 
-    /// The entries above `after`, about `bytes` bytes of them. There are gaps where no node has the entries.
+    /// Returns about `bytes` bytes of entries after sequence number `after`, with gaps where no node has the entries.
     pub(crate) fn read(&self, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
         let pending: Vec<LedgerEntry> = {
             let memory = self.memory();
@@ -104,44 +104,47 @@ impl Ledger {
             memory.pending.iter().filter(|entry| from_memory && entry.sequence > after).cloned().collect()
         };
         let mut size = 0;
-        let short = |entry: &LedgerEntry| {
+        let within_budget = |entry: &LedgerEntry| {
             let fits = size < bytes;
             size += entry.body.len() + 80;
             fits
         };
         if !pending.is_empty() {
-            return Ok(pending.into_iter().take_while(short).collect());
+            return Ok(pending.into_iter().take_while(within_budget).collect());
         }
-        files::read(&self.folder, after, bytes)
+        files::read(&self.dir, after, bytes)
     }
 
-    /// Takes entries from another node. With `over_gap` there may be a gap before the first of them, because no node
-    /// has those entries.
+    /// Appends entries from another node. With `over_gap`, a gap is allowed before the first entry, because no node has
+    /// the missing ones.
     pub(crate) fn append_fetched(&self, entries: Vec<LedgerEntry>, over_gap: bool) -> io::Result<()> {
         self.flush()?;
         let mut files = lock(&self.files);
         let mut memory = self.memory();
-        // Entries that were made meanwhile must follow what is in the files.
-        let mut taken = Vec::new();
+        // Append nothing if entries were queued in the meantime, because they must directly follow the files' last
+        // entry.
+        let mut accepted = Vec::new();
         let mut head = memory.head;
         for entry in entries.into_iter().filter(|entry| entry.sequence > memory.head.sequence) {
-            let sound = match entry.check_behind(head) {
-                Err(model::ledger::BrokenLedger::Gap { .. }) if over_gap && taken.is_empty() => entry.check(),
+            let verified = match entry.check_behind(head) {
+                Err(model::ledger::BrokenLedger::Gap { .. }) if over_gap && accepted.is_empty() => {
+                    entry.check()
+                }
                 checked => checked,
             };
-            if sound.is_err() || !memory.pending.is_empty() {
+            if verified.is_err() || !memory.pending.is_empty() {
                 break;
             }
             head = entry.head();
-            taken.push(entry);
+            accepted.push(entry);
         }
-        files.append(&self.folder, &taken)?;
+        files.append(&self.dir, &accepted)?;
         files.sync()?;
         memory.head = head;
         Ok(())
     }
 
-    /// Continues behind `head` although the entries before it are missing, because no node has them.
+    /// Continues after `head`, skipping the missing entries before it, which no node has.
     pub(crate) fn skip_to(&self, head: LedgerHead) {
         let mut memory = self.memory();
         if memory.pending.is_empty() && memory.head.sequence < head.sequence {
@@ -154,28 +157,26 @@ impl Ledger {
     }
 }
 
-/// Writes the ledger of a new data folder.
+/// Writes the ledger of a new data directory.
 pub(crate) fn write_new(
-    folder: &Path,
+    dir: &Path,
     entries: impl Iterator<Item = io::Result<LedgerEntry>>,
 ) -> io::Result<()> {
-    create_folder(folder)?;
-    let mut files = LedgerFiles::open(folder, folder)?;
+    create_folder(dir)?;
+    let mut files = LedgerFiles::open(dir, dir)?;
     let mut chunk = Vec::new();
     for entry in entries {
         chunk.push(entry?);
         if chunk.len() == 1_000 {
-            files.append(folder, &chunk)?;
+            files.append(dir, &chunk)?;
             chunk.clear();
         }
     }
-    files.append(folder, &chunk)?;
+    files.append(dir, &chunk)?;
     files.sync()
 }
 
-/// Reads a ledger folder without changing it.
-pub(crate) fn read_folder(
-    folder: &Path,
-) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
-    files::entries(folder)
+/// Reads a ledger directory without changing it.
+pub(crate) fn read_folder(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
+    files::entries(dir)
 }

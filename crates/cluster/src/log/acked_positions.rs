@@ -1,7 +1,8 @@
-//! How far each storage is known to have acknowledged entries and votes. A node whose disk was rolled back has
-//! forgotten some of that; the others remember, and tell it when it starts.
+//! Tracks the entries and votes that each storage is known to have acknowledged. A node whose disk was rolled back has
+//! lost some of them; its peers remember them and report them to it at startup.
 //!
-//! The file is postcard, then its SHA-256. A damaged one is ignored, because the other nodes know the same.
+//! The file contains postcard data followed by its SHA-256. A damaged file is ignored, because the other nodes have the
+//! same information.
 
 use std::{
     collections::BTreeMap,
@@ -33,21 +34,22 @@ pub(crate) struct AckedPositions {
 }
 
 impl AckedPositions {
-    /// Reads what was known before the last start.
+    /// Loads the positions that the previous run saved.
     pub(crate) fn open(path: PathBuf) -> Self {
-        let known = read(&path).unwrap_or_else(|error| {
-            tracing::warn!(%error, "what other nodes promised cannot be read; it is asked of them again");
+        let positions = read(&path).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the acknowledged log positions cannot be read; fetching them from the other nodes");
             BTreeMap::new()
         });
-        Self { path, by_storage: Mutex::new(known), changed: AtomicBool::new(false) }
+        Self { path, by_storage: Mutex::new(positions), changed: AtomicBool::new(false) }
     }
 
-    /// `storage` of `node` voted in `term`, or acknowledged the entries up to `last` to its leader.
+    /// Records that `storage` of `node` voted in `term`, or acknowledged the entries up to `last` to that term's
+    /// leader.
     pub(crate) fn record(&self, node: NodeId, storage: Uuid, term: u64, last: Option<LogId>) {
         self.learn(storage, AckedPosition { node: node.0, term, last: last.map(term_and_index) });
     }
 
-    /// Takes over what another node knows about `storage`, if that is further.
+    /// Updates the position of `storage` if `acked` is further than the known one.
     pub(crate) fn learn(&self, storage: Uuid, acked: AckedPosition) {
         let mut by_storage = lock(&self.by_storage);
         let known = by_storage
@@ -66,7 +68,7 @@ impl AckedPositions {
         last.is_some_and(|(_, last)| last >= index)
     }
 
-    /// Forgets the storages that are not those of a member.
+    /// Forgets the storages that do not belong to a member.
     pub(crate) fn retain(&self, is_member: impl Fn(Uuid) -> bool) {
         lock(&self.by_storage).retain(|storage, _| is_member(*storage));
     }
@@ -97,8 +99,8 @@ fn read(path: &PathBuf) -> io::Result<BTreeMap<Uuid, AckedPosition>> {
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> io::Result<BTreeMap<Uuid, AckedPosition>> {
-    let short = || io::Error::from(io::ErrorKind::UnexpectedEof);
-    let (body, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or_else(short)?;
+    let truncated = || io::Error::from(io::ErrorKind::UnexpectedEof);
+    let (body, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or_else(truncated)?;
     if Sha256::digest(body)[..] != checksum[..] {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum does not match"));
     }
@@ -113,9 +115,9 @@ mod tests {
     const ONE: Uuid = Uuid::from_u128(1);
 
     #[test]
-    fn the_furthest_position_is_kept_over_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("promises");
+    fn the_furthest_position_survives_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("promises");
         let acked = AckedPositions::open(path.clone());
         acked.record(NodeId(1), ONE, 3, Some(log_id(3, 50)));
         acked.record(NodeId(1), ONE, 2, Some(log_id(2, 90)));
@@ -127,8 +129,8 @@ mod tests {
 
     #[test]
     fn each_storage_of_a_node_has_its_own_position() {
-        let folder = tempfile::tempdir().unwrap();
-        let acked = AckedPositions::open(folder.path().join("promises"));
+        let dir = tempfile::tempdir().unwrap();
+        let acked = AckedPositions::open(dir.path().join("promises"));
         let two = Uuid::from_u128(2);
         acked.record(NodeId(1), ONE, 3, Some(log_id(3, 50)));
         acked.record(NodeId(1), two, 1, None);
@@ -138,16 +140,16 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_as_good_as_none() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("promises");
+    fn a_damaged_file_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("promises");
         let acked = AckedPositions::open(path.clone());
         acked.record(NodeId(1), ONE, 3, None);
         acked.save().unwrap();
         let whole = fs::read(&path).unwrap();
-        for place in 0..whole.len() {
+        for offset in 0..whole.len() {
             let mut damaged = whole.clone();
-            damaged[place] ^= 1;
+            damaged[offset] ^= 1;
             fs::write(&path, damaged).unwrap();
             assert!(AckedPositions::open(path.clone()).all().is_empty());
         }

@@ -30,7 +30,7 @@ impl Types for LogTypes {
     }
 }
 
-/// In one term a leader's vote is greater than every candidate's, hence the order of the fields.
+/// The field order matters: within one term, a leader's vote must compare greater than any candidate's.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StoredVote {
     term: u64,
@@ -78,7 +78,7 @@ impl Decode for StoredVote {
             other => {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
-                    format!("{other} is not a truth value"),
+                    format!("{other} is not a valid boolean"),
                 ));
             }
         };
@@ -88,9 +88,8 @@ impl Decode for StoredVote {
 
 impl Encode for EncodedPayload {
     fn encode<W: io::Write>(&self, mut writer: W) -> io::Result<usize> {
-        let length = u32::try_from(self.len()).map_err(|_| {
-            io::Error::new(io::ErrorKind::InvalidInput, "a log entry is bounded far below 4 GiB")
-        })?;
+        let length = u32::try_from(self.len())
+            .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "log entry is larger than 4 GiB"))?;
         let prefix = length.encode(&mut writer)?;
         self.write(&mut writer)?;
         Ok(prefix + self.len())
@@ -100,7 +99,7 @@ impl Encode for EncodedPayload {
 impl Decode for EncodedPayload {
     fn decode<R: io::Read>(mut reader: R) -> io::Result<Self> {
         let length = u32::decode(&mut reader)?;
-        // Not allocated up front: a damaged length must not cost memory before the checksum is checked.
+        // Do not preallocate: a damaged length must not cause a huge allocation before the checksum is verified.
         let mut bytes = Vec::new();
         reader.take(u64::from(length)).read_to_end(&mut bytes)?;
         if bytes.len() != length as usize {
@@ -115,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_vote_survives_its_encoding() {
+    fn a_vote_round_trips() {
         for vote in [Vote::new(3, 7), Vote::new_committed(u64::MAX, 1)] {
             let stored = StoredVote::from(&vote);
             let mut bytes = Vec::new();

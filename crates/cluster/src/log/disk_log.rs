@@ -1,4 +1,4 @@
-//! The log and the vote on disk, in the `raft-log` crate: checksummed, chunked, made durable with `fdatasync`.
+//! The on-disk log and vote, stored with the `raft-log` crate: checksummed, chunked, and synced with `fdatasync`.
 
 use std::{
     fmt::Debug,
@@ -37,7 +37,7 @@ use crate::{
 
 /// A chunk file is closed at this size; a purge deletes whole chunks.
 pub(super) const CHUNK_BYTES: usize = 4 * 1024 * 1024;
-/// Payloads kept in memory beside those of the open chunk.
+/// Size of the payload cache, in addition to the payloads of the open chunk.
 const CACHE_BYTES: usize = 32 * 1024 * 1024;
 const CACHE_ENTRIES: usize = 100_000;
 /// Buffer for reading a chunk when the log is opened.
@@ -49,12 +49,12 @@ pub(crate) struct DiskLog {
     log: Arc<OpenLog>,
     flusher: Flusher,
     durable: Arc<Mutex<LogPosition>>,
-    /// What the durable mark said when the log was opened.
+    /// The position in the durable mark when the log was opened.
     marked: Option<LogPosition>,
     preallocation: Option<Arc<Preallocation>>,
 }
 
-/// Fields are dropped in order: when `open` is gone, the files are closed and unlocked.
+/// Fields are dropped in order, so once `open` is dropped, the files are closed and unlocked.
 pub(super) struct OpenLog {
     log: Mutex<RaftLog<LogTypes>>,
     open: Arc<()>,
@@ -73,35 +73,36 @@ pub(super) fn end_of(log: &RaftLog<LogTypes>) -> LogPosition {
 }
 
 impl DiskLog {
-    /// Opens the log under `folder`, or creates one.
+    /// Opens the log under `dir`, or creates one.
     ///
     /// # Errors
-    /// The folder cannot be used, another process holds it, or a record is damaged. An incomplete record at the very
-    /// end is cut off: it was never acknowledged.
-    pub(crate) fn open(folder: &Path) -> io::Result<Self> {
-        create_folder(folder)?;
-        let log = RaftLog::open(config(folder)?)?;
-        // An earlier process may have left unsynced records. They were never acknowledged, but new ones will follow them.
-        sync_all(folder)?;
-        let (mark, marked) = DurableMark::open(folder)?;
+    /// Fails if the directory cannot be used, another process has locked it, or a record is damaged. An incomplete
+    /// record at the very end is truncated instead, because it was never acknowledged.
+    pub(crate) fn open(dir: &Path) -> io::Result<Self> {
+        create_folder(dir)?;
+        let log = RaftLog::open(config(dir)?)?;
+        // A previous process may have left unsynced records. They were never acknowledged, but new records build on
+        // them.
+        sync_all(dir)?;
+        let (mark, marked) = DurableMark::open(dir)?;
         let durable = Arc::new(Mutex::new(end_of(&log)));
         let log = Arc::new(OpenLog { log: Mutex::new(log), open: Arc::new(()) });
         let flusher = Flusher::start(Arc::clone(&log), Arc::clone(&durable), mark)?;
         Ok(Self { log, flusher, durable, marked, preallocation: None })
     }
 
-    /// Allocates disk space ahead of what is written.
+    /// Enables allocating disk space ahead of writes.
     pub(crate) fn with_preallocation(self, space: Arc<FreeSpace>) -> Self {
         let preallocation = Preallocation::new(&self.log.lock(), space);
         Self { preallocation: Some(Arc::new(preallocation)), ..self }
     }
 
-    /// Cuts the log under `folder` before its first damaged record, copies the files as they were to `aside`, and
-    /// returns the damage. `None` when no record is damaged, or when the cut would lose entries that are known to have
-    /// been durable and `may_lose` is false.
-    pub(crate) fn repair(folder: &Path, aside: &Path, may_lose: bool) -> io::Result<Option<io::Error>> {
-        let (_, marked) = DurableMark::open(folder)?;
-        repair::cut_damage(&config(folder)?, aside, if may_lose { None } else { marked })
+    /// Truncates the log in `dir` before its first damaged record, copies the original files to `aside`, and returns
+    /// the read error. Returns `None` if no record is damaged, or if `may_lose` is false and truncating would lose
+    /// entries that are known to have been durable.
+    pub(crate) fn repair(dir: &Path, aside: &Path, may_lose: bool) -> io::Result<Option<io::Error>> {
+        let (_, marked) = DurableMark::open(dir)?;
+        repair::cut_damage(&config(dir)?, aside, if may_lose { None } else { marked })
     }
 
     pub(crate) fn monitor(&self) -> LogMonitor {
@@ -118,12 +119,13 @@ impl DiskLog {
         *lock(&self.durable)
     }
 
-    /// How far it was durable before it was opened, if the mark can be read.
+    /// Returns the position in the durable mark when the log was opened, if the mark was readable.
     pub(crate) const fn marked(&self) -> Option<LogPosition> {
         self.marked
     }
 
-    /// How far it was durable before it was opened, if it now ends before that: damage to a length looks like a torn end.
+    /// Returns the position in the durable mark if the log now ends before it. This detects a damaged length field,
+    /// which otherwise looks like a torn write.
     pub(crate) fn lost(&self) -> Option<LogPosition> {
         let now = self.durable();
         self.marked.filter(|marked| (now.term, now.last) < (marked.term, marked.last))
@@ -133,8 +135,8 @@ impl DiskLog {
         self.log.lock().log_state().purged().map(|(term, index)| log_id(*term, *index))
     }
 
-    /// Removes the entry at the index of `applied` and all behind it if its term differs: they were never committed. A
-    /// node has such entries when it was given a snapshot and ended before its log was cleaned.
+    /// If the entry at the index of `applied` has a different term, removes it and all later entries, which were never
+    /// committed. This happens when a node received a snapshot and stopped before it cleaned up its log.
     pub(crate) fn remove_contradicting(&self, applied: LogId) -> io::Result<()> {
         let existing = self.log.lock().read(applied.index, applied.index + 1).next().transpose()?;
         if existing.is_some_and(|(id, _)| id != term_and_index(applied)) {
@@ -148,7 +150,7 @@ impl DiskLog {
         self.write_all(1, 0, write)
     }
 
-    /// Writes `records` records with `payload` bytes of payload in all.
+    /// Writes `records` records with a total of `payload` payload bytes.
     fn write_all(
         &self,
         records: usize,
@@ -163,7 +165,7 @@ impl DiskLog {
         Ok(())
     }
 
-    /// Entries in `start..end`, up to `budget` bytes but at least one.
+    /// Reads the entries in `start..end`, up to `budget` bytes but always at least one entry.
     fn read(&self, start: u64, end: u64, budget: usize) -> io::Result<Vec<Entry>> {
         let log = self.log.lock();
         let mut entries = Vec::new();
@@ -182,15 +184,15 @@ impl DiskLog {
     async fn flush(&self) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.flusher.flush(&self.log, FlushWaiter::Caller(sender));
-        receiver.await.map_err(|_| io::Error::other("the log's flush thread has ended"))?
+        receiver.await.map_err(|_| io::Error::other("the log's flush thread has exited"))?
     }
 }
 
-fn config(folder: &Path) -> io::Result<Arc<Config>> {
-    let folder = folder.to_str().ok_or_else(|| {
+fn config(dir: &Path) -> io::Result<Arc<Config>> {
+    let dir = dir.to_str().ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidInput, "the path of the log is not valid UTF-8")
     })?;
-    let mut config = Config::new(folder);
+    let mut config = Config::new(dir);
     config.log_cache_capacity = Some(CACHE_BYTES);
     config.log_cache_max_items = Some(CACHE_ENTRIES);
     config.wal.read_buffer_size = Some(REPLAY_BYTES);
@@ -200,11 +202,11 @@ fn config(folder: &Path) -> io::Result<Arc<Config>> {
     Ok(Arc::new(config))
 }
 
-fn sync_all(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn sync_all(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         File::open(entry?.path())?.sync_all()?;
     }
-    sync_folder(folder)
+    sync_folder(dir)
 }
 
 impl RaftLogReader<TypeConfig> for DiskLog {
@@ -266,10 +268,10 @@ impl RaftLogStorage<TypeConfig> for DiskLog {
         if is_mutated(Mutation::VoteUnflushed) { Ok(()) } else { self.flush().await }
     }
 
-    /// Not flushed: Raft does not need it. It keeps a restarted node from showing an older state than before.
+    /// Not flushed, because Raft does not depend on it. It only keeps a restarted node from serving an older state.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed.map(term_and_index) else { return Ok(()) };
-        // After a snapshot was installed the committed entry lies beyond the log, which refuses to note it then.
+        // After a snapshot is installed, the committed entry is past the end of the log, and raft-log would reject it.
         let is_in_log = {
             let log = self.log.lock();
             log.log_state().committed() < Some(&committed) && Some(&committed) <= log.log_state().last()

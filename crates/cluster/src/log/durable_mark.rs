@@ -1,9 +1,9 @@
-//! Records how far the log was fsynced, after every flush. The file itself is not synced, so it may be behind the log,
-//! never ahead of it. A log that ends before the mark has lost acknowledged entries; one that is torn behind it has
-//! lost none.
+//! Records after every flush how far the log has been fsynced. The file itself is not synced, so it may lag behind the
+//! log but is never ahead of it. A log that ends before the mark has lost acknowledged entries; a log that is torn
+//! after the mark has not.
 //!
-//! The file `log.durable` has 64 bytes, numbers little-endian: term of the vote, term of the last entry, its index plus
-//! one, zero; then the SHA-256 of these 32 bytes.
+//! The file `log.durable` is 64 bytes long. It contains four little-endian numbers (the term of the vote, the term of
+//! the last entry, that entry's index plus one, and zero), followed by the SHA-256 of those 32 bytes.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _, path::Path};
 
@@ -17,9 +17,10 @@ pub(crate) const BYTES: usize = 2 * BODY_BYTES;
 pub(super) struct DurableMark(File);
 
 impl DurableMark {
-    /// Opens the mark of the log under `folder`, or creates one, and reads it. `None` for a new or damaged one.
-    pub(super) fn open(folder: &Path) -> io::Result<(Self, Option<LogPosition>)> {
-        let path = folder.with_extension("durable");
+    /// Opens or creates the mark of the log in `dir` and reads it. The position is `None` if the mark is new or
+    /// damaged.
+    pub(super) fn open(dir: &Path) -> io::Result<(Self, Option<LogPosition>)> {
+        let path = dir.with_extension("durable");
         let is_new = !path.try_exists()?;
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut bytes = [0; BYTES];
@@ -30,7 +31,7 @@ impl DurableMark {
         };
         if position.is_none() && !is_new {
             tracing::warn!(
-                "the note of how far the log was durable is damaged: the other nodes are asked alone"
+                "the log's durable mark is damaged; relying on the other nodes to detect lost entries"
             );
         }
         Ok((Self(file), position))
@@ -45,8 +46,8 @@ fn encode(position: LogPosition) -> [u8; BYTES] {
     let (term, next) = position.last.map_or((0, 0), |(term, index)| (term, index + 1));
     let mut bytes = [0; BYTES];
     let (body, checksum) = bytes.split_at_mut(BODY_BYTES);
-    for (place, number) in body.chunks_exact_mut(8).zip([position.term, term, next]) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (field, number) in body.chunks_exact_mut(8).zip([position.term, term, next]) {
+        field.copy_from_slice(&number.to_le_bytes());
     }
     checksum.copy_from_slice(&Sha256::digest(&*body));
     bytes
@@ -70,17 +71,17 @@ mod tests {
 
     #[test]
     fn a_mark_is_read_back_and_a_damaged_one_is_none() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("log");
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("log");
         assert_eq!(DurableMark::open(&log).unwrap().1, None);
         for position in [LogPosition::default(), LogPosition { term: 7, last: Some((6, 0)) }] {
             DurableMark::open(&log).unwrap().0.write(position).unwrap();
             assert_eq!(DurableMark::open(&log).unwrap().1, Some(position));
         }
         let whole = encode(LogPosition { term: 7, last: Some((7, 9)) });
-        for place in 0..BYTES {
+        for offset in 0..BYTES {
             let mut damaged = whole;
-            damaged[place] ^= 1;
+            damaged[offset] ^= 1;
             assert_eq!(decode(&damaged), None);
         }
     }

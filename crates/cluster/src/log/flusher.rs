@@ -1,6 +1,6 @@
-//! Makes the log durable. One flush runs at a time, and the next one covers everything that was appended meanwhile: one
-//! `fdatasync` serves many appends. The appending task starts the first flush; a thread starts one that others already
-//! wait for, so that the log's writer never waits for the lock of the log.
+//! Makes the log durable with group commit. One flush runs at a time, and the next one covers everything that was
+//! appended in the meantime, so one `fdatasync` serves many appends. The appending task starts the first flush. A
+//! dedicated thread starts the follow-up flushes, so that raft-log's writer never waits for the log's lock.
 
 use std::{
     io, mem,
@@ -26,7 +26,7 @@ use crate::{
 
 /// Waits until everything written so far is durable.
 pub(super) enum FlushWaiter {
-    /// An append of openraft, with the spans that end when it is durable.
+    /// An openraft append, with the spans that end when it is durable.
     Append(IOFlushed<TypeConfig>, Vec<ChildSpan>),
     Caller(oneshot::Sender<io::Result<()>>),
 }
@@ -38,7 +38,7 @@ impl FlushWaiter {
                 drop(spans);
                 callback.io_completed(result);
             }
-            // The caller may have gone away; what was written stays written.
+            // The caller may have gone away, which does not affect the write.
             Self::Caller(sender) => drop(sender.send(result)),
         }
     }
@@ -92,8 +92,8 @@ impl Flusher {
         Ok(Self(inner))
     }
 
-    /// Notifies `waiter` when everything written before this call is durable, or of the error. Waiters are notified in
-    /// the order of their calls.
+    /// Notifies `waiter` once everything written before this call is durable, or the flush has failed. Waiters are
+    /// notified in call order.
     pub(super) fn flush(&self, log: &OpenLog, waiter: FlushWaiter) {
         let mut queue = lock(&self.0.queue);
         if let Some(failure) = &queue.failure {
@@ -134,7 +134,7 @@ impl Inner {
     /// Hands everything written so far to the log's writer.
     fn start_flush(self: &Arc<Self>, log: &OpenLog) {
         let mut log = log.lock();
-        // A waiter writes before it waits: those taken under the lock of the log are all covered.
+        // Every waiter writes before it queues, so this flush covers all waiters that are taken under the log's lock.
         let waiters = mem::take(&mut lock(&self.queue).waiters);
         let callback = FlushCallback { inner: Arc::clone(self), covered: end_of(&log), waiters };
         if let Err(error) = log.flush(true, Some(callback)) {
@@ -144,12 +144,12 @@ impl Inner {
         }
     }
 
-    /// Notes how far the log is durable. Where the disk is full the mark stays behind, which it may.
+    /// Records how far the log is durable. If the disk is full, the mark lags behind, which is harmless.
     fn write_mark(&self) -> io::Result<()> {
         let durable = *lock(&self.durable);
         match self.mark.write(durable) {
             Err(error) if is_disk_full(&error) => {
-                tracing::warn!(%error, "how far the log is durable was not noted");
+                tracing::warn!(%error, "failed to update the log's durable mark");
                 Ok(())
             }
             written => written,
@@ -157,7 +157,7 @@ impl Inner {
     }
 
     fn fail(&self, error: &io::Error, covered: Vec<FlushWaiter>) {
-        tracing::error!(%error, "the raft log cannot be made durable");
+        tracing::error!(%error, "failed to sync the raft log");
         let failure = FlushFailure(error.kind(), error.to_string());
         let waiting = {
             let mut queue = lock(&self.queue);
@@ -170,7 +170,7 @@ impl Inner {
     }
 }
 
-/// The log's writer calls it at the end of a flush.
+/// Called by raft-log's writer when a flush completes.
 pub(super) struct FlushCallback {
     inner: Arc<Inner>,
     covered: LogPosition,
@@ -191,7 +191,7 @@ impl Callback for FlushCallback {
             return self.inner.fail(&error, Vec::new());
         }
         let mut queue = lock(&self.inner.queue);
-        // The thread has ended when nobody is left who could wait.
+        // The send fails only if the thread has exited, which happens when no possible waiter is left.
         let more = !queue.waiters.is_empty() && self.inner.next.send(()).is_ok();
         queue.flushing_since = more.then(Instant::now);
     }
@@ -201,7 +201,7 @@ impl Drop for FlushCallback {
     /// The log's writer drops its callbacks when it has failed.
     fn drop(&mut self) {
         for waiter in mem::take(&mut self.waiters) {
-            waiter.notify(Err(io::Error::other("the log's writer has ended")));
+            waiter.notify(Err(io::Error::other("the log's writer has exited")));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A log store in memory with a volatile and a durable half: [`MemoryLog::crash_keeping`] loses what was not flushed.
+//! An in-memory log store with a volatile and a durable copy. [`MemoryLog::crash_keeping`] discards unflushed writes.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use crate::{
     sync::lock,
 };
 
-/// Log and vote in one half.
+/// One copy of the log and the vote.
 #[derive(Clone, Default)]
 struct Image {
     vote: Option<Vote>,
@@ -30,7 +30,7 @@ struct Image {
     entries: BTreeMap<u64, (u64, EncodedPayload)>,
 }
 
-/// A write to the volatile half, repeated on the durable half when it is flushed.
+/// A write to the volatile copy, which is replayed on the durable copy when it is flushed.
 #[derive(Clone)]
 enum Write {
     Vote(Vote),
@@ -104,9 +104,9 @@ impl<C: SharedTypeConfig> Default for MemoryLog<C> {
 
 impl<C: SharedTypeConfig> MemoryLog<C> {
     fn holding(volatile: Image, durable: Image) -> Self {
-        let halves =
+        let copies =
             Halves { volatile, durable, unflushed: Vec::new(), waiting: Vec::new(), manual_flush: false };
-        Self(Arc::new(Mutex::new(halves)))
+        Self(Arc::new(Mutex::new(copies)))
     }
 
     /// From now on appends wait for [`MemoryLog::flush`].
@@ -124,17 +124,17 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
         self.lock().unflushed.len()
     }
 
-    /// The store as a restarted node finds it, without the unflushed writes. Their callbacks are never called.
+    /// Returns the store as a restarted node finds it, without the unflushed writes. Their callbacks are never called.
     #[cfg(test)]
     pub(crate) fn crash(&self) -> Self {
         self.crash_keeping(0)
     }
 
-    /// The store as a restarted node finds it when the first `survivors` of the unflushed writes have reached the disk.
+    /// Returns the store as a restarted node finds it if the first `survivors` unflushed writes reached the disk.
     pub(crate) fn crash_keeping(&self, survivors: usize) -> Self {
-        let halves = self.lock();
-        let mut durable = halves.durable.clone();
-        for write in halves.unflushed.iter().take(survivors) {
+        let copies = self.lock();
+        let mut durable = copies.durable.clone();
+        for write in copies.unflushed.iter().take(survivors) {
             durable.apply(write.clone());
         }
         Self::holding(durable.clone(), durable)
@@ -142,23 +142,23 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
 
     #[cfg(feature = "sim")]
     pub(crate) fn remove_contradicting(&self, applied: LogId) {
-        let mut halves = self.lock();
+        let mut copies = self.lock();
         let (term, index) = term_and_index(applied);
-        if halves.volatile.entries.get(&index).is_some_and(|(existing, _)| *existing != term) {
-            halves.write(Write::TruncateFrom(index));
-            halves.flush();
+        if copies.volatile.entries.get(&index).is_some_and(|(existing, _)| *existing != term) {
+            copies.write(Write::TruncateFrom(index));
+            copies.flush();
         }
     }
 
     /// The term of the entry at `index`, which may be the last purged one.
     #[cfg(feature = "sim")]
     pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
-        let halves = self.lock();
-        let purged = halves.volatile.purged.map(term_and_index).filter(|(_, last)| *last == index);
-        halves.volatile.entries.get(&index).map(|(term, _)| *term).or(purged.map(|(term, _)| term))
+        let copies = self.lock();
+        let purged = copies.volatile.purged.map(term_and_index).filter(|(_, last)| *last == index);
+        copies.volatile.entries.get(&index).map(|(term, _)| *term).or(purged.map(|(term, _)| term))
     }
 
-    /// The entries from `from` to `to`, both included, without those that were purged.
+    /// Returns the unpurged entries in `from..=to`.
     #[cfg(feature = "sim")]
     pub(crate) fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         self.read(from, to.saturating_add(1), usize::MAX)
@@ -169,10 +169,10 @@ impl<C: SharedTypeConfig> MemoryLog<C> {
     }
 
     fn read(&self, start: u64, end: u64, budget: usize) -> io::Result<Vec<Entry>> {
-        let halves = self.lock();
+        let copies = self.lock();
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for (index, (term, payload)) in halves.volatile.entries.range(start..end) {
+        for (index, (term, payload)) in copies.volatile.entries.range(start..end) {
             bytes += payload.len();
             if bytes > budget && !entries.is_empty() {
                 break;
@@ -205,8 +205,8 @@ impl<C: SharedTypeConfig> RaftLogStorage<C> for MemoryLog<C> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
-        let halves = self.lock();
-        Ok(LogState { last_purged_log_id: halves.volatile.purged, last_log_id: halves.volatile.last() })
+        let copies = self.lock();
+        Ok(LogState { last_purged_log_id: copies.volatile.purged, last_log_id: copies.volatile.last() })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -214,10 +214,10 @@ impl<C: SharedTypeConfig> RaftLogStorage<C> for MemoryLog<C> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let mut halves = self.lock();
-        halves.write(Write::Vote(*vote));
+        let mut copies = self.lock();
+        copies.write(Write::Vote(*vote));
         if !is_mutated(Mutation::VoteUnflushed) {
-            halves.flush();
+            copies.flush();
         }
         Ok(())
     }
@@ -238,16 +238,16 @@ impl<C: SharedTypeConfig> RaftLogStorage<C> for MemoryLog<C> {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut halves = self.lock();
+        let mut copies = self.lock();
         for entry in entries {
-            halves.write(Write::Append(entry.log_id, EncodedPayload::new(&entry.payload)));
+            copies.write(Write::Append(entry.log_id, EncodedPayload::new(&entry.payload)));
         }
-        halves.waiting.push(callback);
+        copies.waiting.push(callback);
         if is_mutated(Mutation::AckBeforeFlush) {
-            mem::take(&mut halves.waiting).into_iter().for_each(|early| early.io_completed(Ok(())));
+            mem::take(&mut copies.waiting).into_iter().for_each(|early| early.io_completed(Ok(())));
         }
-        if !halves.manual_flush {
-            halves.flush();
+        if !copies.manual_flush {
+            copies.flush();
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Log stores: [`DiskLog`] for nodes, and one in memory with a volatile and a durable half for simulations.
+//! Log stores: [`DiskLog`] for real nodes, and an in-memory log with volatile and durable copies for simulations.
 
 pub(crate) mod acked_positions;
 mod codec;
@@ -21,10 +21,10 @@ pub(crate) use disk_log::DiskLog;
 pub(crate) use memory::MemoryLog;
 pub(crate) use monitor::{LogChunk, LogMonitor};
 
-/// Most bytes of entries that one read for replication returns; tonic's default limit for a message is 4 MiB.
+/// Maximum size of the entries in one replication read. tonic's default message limit is 4 MiB.
 const READ_BYTES: usize = 2 * 1024 * 1024;
 
-/// `range` as a start and an excluded end.
+/// Converts `range` to an inclusive start and an exclusive end.
 fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,

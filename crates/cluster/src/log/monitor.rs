@@ -26,8 +26,7 @@ pub(crate) struct LogChunk {
     pub(crate) bytes: u64,
 }
 
-/// Reads a log without keeping it open, since a node that stops must release its files. Once the log is closed it looks
-/// empty.
+/// Reads a log without keeping it open, because a stopping node must release its files. A closed log appears empty.
 pub(crate) struct LogMonitor {
     pub(super) log: Weak<OpenLog>,
     /// Dropped after the files are closed.
@@ -51,7 +50,7 @@ impl LogMonitor {
         self.flusher.flushing_for()
     }
 
-    /// The files with entries that were not purged, in order.
+    /// Returns the chunks that contain unpurged entries, in order.
     pub(crate) fn chunks(&self) -> Vec<LogChunk> {
         let Some(log) = self.log.upgrade() else { return Vec::new() };
         let log = log.lock();

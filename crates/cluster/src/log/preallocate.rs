@@ -1,5 +1,5 @@
-//! Allocates disk space for the log before it is written: others may fill the disk at any moment, and the log's writer
-//! does not survive a write that finds no space.
+//! Allocates disk space for the log before writing. Other processes may fill the disk at any time, and raft-log's
+//! writer cannot recover from a write that fails for lack of space.
 
 use std::{
     fs::File,
@@ -16,9 +16,9 @@ use crate::{
     sync::lock,
 };
 
-/// A record takes less than this beside its payload.
+/// Upper bound for the size of a record, excluding its payload.
 const RECORD_OVERHEAD_BYTES: usize = 128;
-/// The record that closes a chunk may reach beyond [`CHUNK_BYTES`]; space for it is allocated in steps of this.
+/// The last record of a chunk may extend past [`CHUNK_BYTES`]. Space for it is allocated in steps of this size.
 const STEP_BYTES: u64 = 64 * 1024;
 
 pub(super) struct Preallocation {
@@ -26,7 +26,7 @@ pub(super) struct Preallocation {
     chunk: Mutex<OpenChunk>,
 }
 
-/// The chunk that is written to. All are offsets in the log.
+/// The chunk that is being written. All fields are offsets in the log.
 struct OpenChunk {
     start: u64,
     end: u64,
@@ -38,7 +38,7 @@ impl Preallocation {
         Self { space, chunk: Mutex::new(OpenChunk::of(log)) }
     }
 
-    /// Makes sure that `records` records with `payload` bytes of payload in all fit into the open chunk.
+    /// Ensures that the open chunk has space for `records` records with a total of `payload` payload bytes.
     ///
     /// # Errors
     /// The disk is full, or the chunk cannot be opened.
@@ -50,12 +50,12 @@ impl Preallocation {
         }
         // The write may close this chunk and begin the next one, for which nothing is allocated yet.
         self.space.free_reserve_if_needed();
-        // raft-log does not give its own file away.
+        // raft-log does not expose its file handle.
         let file = File::options().write(true).open(log.config().wal.chunk_path(ChunkId(chunk.start)))?;
-        let least = (needed + 1 - chunk.start).next_multiple_of(STEP_BYTES);
-        let whole = least.max(CHUNK_BYTES as u64);
-        // The second attempt has the space of the reserve as well.
-        for length in [whole, whole, least] {
+        let minimum = (needed + 1 - chunk.start).next_multiple_of(STEP_BYTES);
+        let full_chunk = minimum.max(CHUNK_BYTES as u64);
+        // A failed attempt deletes the reserve file, so the second attempt can use its space.
+        for length in [full_chunk, full_chunk, minimum] {
             match preallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, length) {
                 Ok(()) => {
                     chunk.allocated = chunk.start + length;
@@ -68,7 +68,7 @@ impl Preallocation {
         Err(io::ErrorKind::StorageFull.into())
     }
 
-    /// Notes where the last write ended; it may have opened a new chunk.
+    /// Records where the last write ended. That write may have opened a new chunk.
     pub(super) fn advance(&self, log: &RaftLog<LogTypes>, written: Segment) {
         let mut chunk = lock(&self.chunk);
         chunk.end = written.end().0;

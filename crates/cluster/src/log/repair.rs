@@ -1,5 +1,5 @@
-//! Cuts a damaged log before its first unreadable record. What remains is a log that this node once had; whether it had
-//! acknowledged more since is for the other nodes to say.
+//! Truncates a damaged log before its first unreadable record. The result is an earlier state of this node's log. The
+//! peers determine whether the node had acknowledged more than that.
 
 use std::{
     fs::{self, File},
@@ -25,9 +25,10 @@ struct Damage {
     reason: io::Error,
 }
 
-/// Cuts the log of `config` before its damage and returns what was wrong. The chunks are copied to `aside` first.
+/// Truncates the log before the damage and returns the read error. The affected chunks are first copied to `aside`.
 ///
-/// `None` when every record can be read, because something else is wrong then, or when the log would end before `keep`.
+/// Returns `None` if every record is readable, in which case the problem lies elsewhere, or if the truncated log would
+/// end before `keep`.
 pub(super) fn cut_damage(
     config: &Arc<Config>,
     aside: &Path,
@@ -37,15 +38,15 @@ pub(super) fn cut_damage(
     if keep.is_some_and(|keep| (position.term, position.last) < (keep.term, keep.last)) {
         return Ok(None);
     }
-    let folder = PathBuf::from(&config.wal.dir);
+    let dir = PathBuf::from(&config.wal.dir);
     create_folder(aside)?;
-    for path in chunks_from(&folder, config.wal.chunk_path(chunk).as_ref())? {
+    for path in chunks_from(&dir, config.wal.chunk_path(chunk).as_ref())? {
         let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
         fs::copy(&path, aside.join(name))?;
     }
     sync_folder(aside)?;
-    // From the end, so that a crash half way leaves a log that ends in the same damage.
-    for path in chunks_from(&folder, config.wal.chunk_path(chunk).as_ref())?.into_iter().skip(1).rev() {
+    // Delete from the end, so that a crash partway leaves a log that still ends in the same damage.
+    for path in chunks_from(&dir, config.wal.chunk_path(chunk).as_ref())?.into_iter().skip(1).rev() {
         fs::remove_file(path)?;
     }
     let path = config.wal.chunk_path(chunk);
@@ -56,7 +57,7 @@ pub(super) fn cut_damage(
         file.set_len(readable)?;
         file.sync_all()?;
     }
-    sync_folder(&folder)?;
+    sync_folder(&dir)?;
     Ok(Some(reason))
 }
 
@@ -74,9 +75,7 @@ fn find_damage(config: &Arc<Config>) -> io::Result<Option<Damage>> {
                 advance(&mut position, &record);
                 return Ok(());
             }
-            Ok(_) => {
-                io::Error::new(io::ErrorKind::InvalidData, "the chunk before it is missing or too short")
-            }
+            Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "the previous chunk is missing or too short"),
             Err(error) => error,
         };
         let readable = readable.filter(|(before, _)| *before == chunk && !gap).map_or(0, |(_, end)| end);
@@ -107,7 +106,7 @@ fn advance(position: &mut LogPosition, record: &RaftLogRecord<LogTypes>) {
     }
 }
 
-/// An error of the disk itself says nothing about the records.
+/// Distinguishes damaged records from I/O errors of the disk itself, which say nothing about the records.
 fn is_damage(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -115,9 +114,9 @@ fn is_damage(error: &io::Error) -> bool {
     )
 }
 
-/// The chunk files from `first` on, in order: their names are padded offsets.
-fn chunks_from(folder: &Path, first: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+/// Returns the chunk files from `first` on, in order. Their names are padded offsets, so they sort correctly.
+fn chunks_from(dir: &Path, first: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| path.extension() == first.extension() && path.as_path() >= first);
     paths.sort();
     Ok(paths)

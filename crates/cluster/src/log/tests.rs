@@ -1,4 +1,4 @@
-//! openraft's own test suite on both stores, and what it does not test: reopening, torn ends, crashes.
+//! Runs openraft's storage test suite on both stores, plus cases that it lacks: reopening, torn writes and crashes.
 
 use std::{
     fs,
@@ -25,14 +25,14 @@ use crate::{
     raft::{CommandBatch, Entry, LogId, Payload, TypeConfig, Vote, entry, log_id},
 };
 
-fn machine(folder: &Path) -> StateMachine {
-    let (store, state, position) = Store::open(folder.join("state"), None).unwrap();
-    let space = FreeSpace::open(folder.to_path_buf()).unwrap();
-    let ledger = Ledger::open(folder.join("ledger"), &folder.join("damaged"), state.ledger_head());
+fn machine(dir: &Path) -> StateMachine {
+    let (store, state, position) = Store::open(dir.join("state"), None).unwrap();
+    let space = FreeSpace::open(dir.to_path_buf()).unwrap();
+    let ledger = Ledger::open(dir.join("ledger"), &dir.join("damaged"), state.ledger_head());
     let ledger = Arc::new(ledger.unwrap());
     let (writer, _) =
         StateWriter::start(store, position.clone(), ledger, space, Arc::new(FatalSignal::new())).unwrap();
-    let snapshots = SnapshotFolder::open(folder.join("snapshots")).unwrap();
+    let snapshots = SnapshotFolder::open(dir.join("snapshots")).unwrap();
     StateMachine::new(DiskStorage::new(writer, Arc::new(snapshots)), state, position).0
 }
 
@@ -40,10 +40,10 @@ struct OnDisk;
 
 impl StoreBuilder<TypeConfig, DiskLog, StateMachine, TempDir> for OnDisk {
     async fn build(&self) -> Result<(TempDir, DiskLog, StateMachine), StorageError<TypeConfig>> {
-        let folder = tempfile::tempdir().unwrap();
-        let log = DiskLog::open(&folder.path().join("log")).unwrap();
-        let machine = machine(folder.path());
-        Ok((folder, log, machine))
+        let dir = tempfile::tempdir().unwrap();
+        let log = DiskLog::open(&dir.path().join("log")).unwrap();
+        let machine = machine(dir.path());
+        Ok((dir, log, machine))
     }
 }
 
@@ -51,13 +51,13 @@ struct InMemory;
 
 impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for InMemory {
     async fn build(&self) -> Result<(TempDir, MemoryLog, StateMachine), StorageError<TypeConfig>> {
-        let folder = tempfile::tempdir().unwrap();
-        let machine = machine(folder.path());
-        Ok((folder, MemoryLog::default(), machine))
+        let dir = tempfile::tempdir().unwrap();
+        let machine = machine(dir.path());
+        Ok((dir, MemoryLog::default(), machine))
     }
 }
 
-/// The folder of a log inside of another one, because the log also has a file beside its folder.
+/// A log directory nested in a temporary one, because the log also keeps a file next to its directory.
 struct LogFolder {
     log: PathBuf,
     _outer: TempDir,
@@ -78,16 +78,16 @@ impl LogFolder {
 
 #[test]
 fn the_log_on_disk_passes_the_suite_of_openraft() {
-    on_a_long_stack(|| async { Suite::test_all(OnDisk).await.unwrap() });
+    with_large_stack(|| async { Suite::test_all(OnDisk).await.unwrap() });
 }
 
 #[test]
 fn the_log_in_memory_passes_the_suite_of_openraft() {
-    on_a_long_stack(|| async { Suite::test_all(InMemory).await.unwrap() });
+    with_large_stack(|| async { Suite::test_all(InMemory).await.unwrap() });
 }
 
-/// The suite is one future, which is too long for the stack of a test where it is not optimised.
-fn on_a_long_stack<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
+/// The suite is a single future that overflows the default test stack in unoptimised builds.
+fn with_large_stack<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     let run = || tokio::runtime::Runtime::new().unwrap().block_on(test());
     std::thread::Builder::new().stack_size(32 * 1024 * 1024).spawn(run).unwrap().join().unwrap();
 }
@@ -122,20 +122,20 @@ async fn read(log: &mut impl RaftLogStorage<TypeConfig>) -> LogContent {
     }
 }
 
-/// Opens the log again when it was closed.
-async fn reopen(log: DiskLog, folder: &Path) -> DiskLog {
+/// Waits for the log to close, then opens it again.
+async fn reopen(log: DiskLog, dir: &Path) -> DiskLog {
     let monitor = log.monitor();
     drop(log);
     while !monitor.is_closed() {
         tokio::task::yield_now().await;
     }
-    DiskLog::open(folder).unwrap()
+    DiskLog::open(dir).unwrap()
 }
 
 #[tokio::test]
-async fn every_write_is_there_after_a_reopening() {
-    let folder = LogFolder::new();
-    let mut log = DiskLog::open(folder.path()).unwrap();
+async fn every_write_survives_reopening() {
+    let dir = LogFolder::new();
+    let mut log = DiskLog::open(dir.path()).unwrap();
     let mut expected = LogContent::default();
     for step in 0..6 {
         match step {
@@ -174,52 +174,52 @@ async fn every_write_is_there_after_a_reopening() {
             }
         }
         assert_eq!(read(&mut log).await, expected, "step {step}, before");
-        log = reopen(log, folder.path()).await;
+        log = reopen(log, dir.path()).await;
         assert_eq!(read(&mut log).await, expected, "step {step}, after");
     }
 }
 
 #[tokio::test]
 async fn many_chunks_survive_a_reopening_and_purged_ones_are_deleted() {
-    let folder = LogFolder::new();
-    let mut log = DiskLog::open(folder.path()).unwrap();
+    let dir = LogFolder::new();
+    let mut log = DiskLog::open(dir.path()).unwrap();
     let long = CommandBatch::from_bytes(vec![7; 1024 * 1024].into());
     for index in 0..100 {
         append(&mut log, vec![entry(log_id(1, index), Payload::Normal(long.clone()))]).await;
     }
-    let mut log = reopen(log, folder.path()).await;
+    let mut log = reopen(log, dir.path()).await;
     let some = log.limited_get_log_entries(10, 100).await.unwrap();
     assert!(!some.is_empty() && some.len() < 4, "{} entries of a mebibyte in one read", some.len());
     assert_eq!(log.try_get_log_entries(0..100).await.unwrap().len(), 100);
-    let before = chunks(folder.path()).len();
+    let before = chunks(dir.path()).len();
     log.purge(log_id(1, 98)).await.unwrap();
-    let log = reopen(log, folder.path()).await;
-    assert!(before >= 3 && chunks(folder.path()).len() < before);
+    let log = reopen(log, dir.path()).await;
+    assert!(before >= 3 && chunks(dir.path()).len() < before);
     drop(log);
 }
 
 #[tokio::test]
 async fn space_for_a_whole_chunk_is_allocated_before_it_is_written() {
-    let folder = LogFolder::new();
-    let space = FreeSpace::open(folder.path().to_path_buf()).unwrap();
-    let mut log = DiskLog::open(folder.path()).unwrap().with_preallocation(space);
+    let dir = LogFolder::new();
+    let space = FreeSpace::open(dir.path().to_path_buf()).unwrap();
+    let mut log = DiskLog::open(dir.path()).unwrap().with_preallocation(space);
     let long = CommandBatch::from_bytes(vec![7; 300 * 1024].into());
     for index in 0..40 {
-        let open = chunks(folder.path()).pop().unwrap();
+        let open = chunks(dir.path()).pop().unwrap();
         append(&mut log, vec![entry(log_id(1, index), Payload::Normal(long.clone()))]).await;
         let allocated = fs::metadata(open).unwrap().blocks() * 512;
         assert!(allocated >= 4 * 1024 * 1024, "{allocated} bytes with entry {index}");
     }
-    assert!(chunks(folder.path()).len() > 2);
+    assert!(chunks(dir.path()).len() > 2);
 }
 
 #[tokio::test]
 async fn space_that_could_not_be_allocated_is_allocated_the_next_time() {
-    let folder = LogFolder::new();
-    let space = FreeSpace::open(folder.path().to_path_buf()).unwrap();
-    let mut log = DiskLog::open(folder.path()).unwrap().with_preallocation(space);
-    let open = chunks(folder.path()).pop().unwrap();
-    let elsewhere = folder.path().with_extension("elsewhere");
+    let dir = LogFolder::new();
+    let space = FreeSpace::open(dir.path().to_path_buf()).unwrap();
+    let mut log = DiskLog::open(dir.path()).unwrap().with_preallocation(space);
+    let open = chunks(dir.path()).pop().unwrap();
+    let elsewhere = dir.path().with_extension("elsewhere");
     fs::rename(&open, &elsewhere).unwrap();
     log.save_vote(&Vote::new(1, 1)).await.unwrap_err();
     fs::rename(&elsewhere, &open).unwrap();
@@ -230,8 +230,8 @@ async fn space_that_could_not_be_allocated_is_allocated_the_next_time() {
 
 #[tokio::test]
 async fn entries_that_contradict_the_applied_state_are_removed() {
-    let folder = LogFolder::new();
-    let mut log = DiskLog::open(folder.path()).unwrap();
+    let dir = LogFolder::new();
+    let mut log = DiskLog::open(dir.path()).unwrap();
     append(&mut log, (0..10).map(|index| commands(1, index)).collect()).await;
     log.remove_contradicting(log_id(1, 5)).unwrap();
     log.remove_contradicting(log_id(3, 40)).unwrap();
@@ -240,25 +240,25 @@ async fn entries_that_contradict_the_applied_state_are_removed() {
     assert_eq!(read(&mut log).await.last, Some(log_id(1, 5)));
 }
 
-fn chunks(folder: &Path) -> Vec<PathBuf> {
-    let mut chunks: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+fn chunks(dir: &Path) -> Vec<PathBuf> {
+    let mut chunks: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     chunks.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
     chunks.sort();
     chunks
 }
 
 #[tokio::test]
-async fn a_torn_tail_opens_as_a_prefix_and_never_as_something_else() {
-    let folder = LogFolder::new();
-    let mut log = DiskLog::open(folder.path()).unwrap();
+async fn a_log_with_a_torn_tail_opens_as_a_prefix() {
+    let dir = LogFolder::new();
+    let mut log = DiskLog::open(dir.path()).unwrap();
     append(&mut log, (0..5).map(|index| commands(1, index)).collect()).await;
-    let chunk = chunks(folder.path()).pop().unwrap();
+    let chunk = chunks(dir.path()).pop().unwrap();
     let before = fs::metadata(&chunk).unwrap().len();
     append(&mut log, vec![commands(1, 5)]).await;
     let whole = fs::read(&chunk).unwrap();
     let whole_content = read(&mut log).await;
     drop(log);
-    assert!(whole.len() as u64 > before, "the last record stands in the same chunk");
+    assert!(whole.len() as u64 > before, "the last record is in the same chunk");
     for length in before..=whole.len() as u64 {
         let copy = LogFolder::new();
         fs::write(copy.path().join(chunk.file_name().unwrap()), &whole[..usize::try_from(length).unwrap()])
@@ -267,7 +267,7 @@ async fn a_torn_tail_opens_as_a_prefix_and_never_as_something_else() {
         let content = read(&mut log).await;
         let kept = if length == whole.len() as u64 { 6 } else { 5 };
         assert_eq!(content.entries, whole_content.entries[..kept], "cut at {length}");
-        // What was cut off can be written again.
+        // The truncated entry can be written again.
         append(&mut log, vec![commands(2, kept as u64)]).await;
         let mut log = reopen(log, copy.path()).await;
         assert_eq!(read(&mut log).await.last, Some(log_id(2, kept as u64)), "cut at {length}");
@@ -275,31 +275,31 @@ async fn a_torn_tail_opens_as_a_prefix_and_never_as_something_else() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_log_is_never_served_and_never_unnoticed() {
-    let folder = LogFolder::new();
-    let mut log = DiskLog::open(folder.path()).unwrap();
+async fn a_flipped_bit_in_the_log_is_always_detected() {
+    let dir = LogFolder::new();
+    let mut log = DiskLog::open(dir.path()).unwrap();
     log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
     append(&mut log, (0..3).map(|index| commands(1, index)).collect()).await;
-    let chunk = chunks(folder.path()).pop().unwrap();
+    let chunk = chunks(dir.path()).pop().unwrap();
     let whole = fs::read(&chunk).unwrap();
     let whole_content = read(&mut log).await;
-    let log = reopen(log, folder.path()).await;
+    let log = reopen(log, dir.path()).await;
     assert_eq!(log.lost(), None);
     drop(log);
     let mut refused = 0;
-    for place in 0..whole.len() {
+    for offset in 0..whole.len() {
         let copy = LogFolder::new();
         let mut damaged = whole.clone();
-        damaged[place] ^= 1 << (place % 8);
+        damaged[offset] ^= 1 << (offset % 8);
         fs::write(copy.path().join(chunk.file_name().unwrap()), &damaged).unwrap();
-        fs::copy(folder.path().with_extension("durable"), copy.path().with_extension("durable")).unwrap();
+        fs::copy(dir.path().with_extension("durable"), copy.path().with_extension("durable")).unwrap();
         match DiskLog::open(copy.path()) {
             Err(_) => refused += 1,
             Ok(mut log) => {
                 let content = read(&mut log).await;
-                assert!(log.lost().is_some(), "flipped at {place}");
-                assert!(whole_content.entries.starts_with(&content.entries), "flipped at {place}");
-                assert!(content.vote.is_none() || content.vote == whole_content.vote, "flipped at {place}");
+                assert!(log.lost().is_some(), "flipped at {offset}");
+                assert!(whole_content.entries.starts_with(&content.entries), "flipped at {offset}");
+                assert!(content.vote.is_none() || content.vote == whole_content.vote, "flipped at {offset}");
             }
         }
     }
@@ -307,7 +307,7 @@ async fn a_flipped_bit_in_the_log_is_never_served_and_never_unnoticed() {
 }
 
 #[tokio::test]
-async fn a_crash_keeps_what_was_flushed_and_nothing_else() {
+async fn a_crash_keeps_only_flushed_writes() {
     let mut log = MemoryLog::default();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
     append(&mut log, vec![commands(1, 0)]).await;
@@ -326,8 +326,8 @@ async fn a_crash_keeps_what_was_flushed_and_nothing_else() {
 
 #[tokio::test]
 async fn nothing_is_acknowledged_before_it_is_durable() {
-    let folder = LogFolder::new();
-    let mut log = DiskLog::open(folder.path()).unwrap();
+    let dir = LogFolder::new();
+    let mut log = DiskLog::open(dir.path()).unwrap();
     for term in 1..20 {
         log.save_vote(&Vote::new(term, 1)).await.unwrap();
         assert_eq!(log.durable().term, term);
@@ -337,15 +337,15 @@ async fn nothing_is_acknowledged_before_it_is_durable() {
 }
 
 #[tokio::test]
-async fn what_a_leader_has_appended_is_acknowledged_before_a_later_vote() {
-    let folder = LogFolder::new();
-    let mut log = DiskLog::open(folder.path()).unwrap();
+async fn a_leaders_append_is_acknowledged_before_a_later_vote() {
+    let dir = LogFolder::new();
+    let mut log = DiskLog::open(dir.path()).unwrap();
     for term in 1..20 {
         log.save_vote(&Vote::new_committed(term, 1)).await.unwrap();
         let (sender, flushed) = TypeConfig::oneshot();
         log.append(vec![commands(term, term - 1)], IOFlushed::signal(sender)).await.unwrap();
-        // No other task has run yet, so that the flush for the entry has not begun.
+        // No other task has run yet, so the flush for the entry has not started.
         log.save_vote(&Vote::new(term + 1, 2)).await.unwrap();
-        flushed.now_or_never().expect("it came first").unwrap().unwrap();
+        flushed.now_or_never().expect("the append completes first").unwrap().unwrap();
     }
 }

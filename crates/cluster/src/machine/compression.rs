@@ -1,7 +1,7 @@
-//! Lists of records as they are stored and sent: encoded and compressed.
+//! Encodes and compresses lists of records for storage and transfer.
 //!
-//! A compressed list is a zero byte, the length of the content with the highest bit set, 32-bit little-endian, and a
-//! Zstandard frame.
+//! A compressed list consists of a zero byte, the content length as a 32-bit little-endian number with the highest bit
+//! set, and a Zstandard frame.
 
 use std::{
     io,
@@ -13,9 +13,9 @@ use model::table::Record;
 const MARK: u8 = 0;
 /// Set in the length of every list.
 const ZSTANDARD: u32 = 1 << 31;
-/// Longest content. The frames of snapshots and the lists of changes are far shorter.
+/// Maximum uncompressed size. Snapshot frames and change lists are far smaller.
 const CONTENT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Higher levels cost several times as much for a few hundredths.
+/// Higher levels take several times as long and save only a few percent.
 const LEVEL: i32 = 1;
 
 /// Divides records into lists of about `bytes` bytes, encodes and compresses them.
@@ -51,7 +51,7 @@ impl<I: Iterator<Item = Record>> Iterator for RecordLists<I> {
 /// `bytes` is longer than [`CONTENT_BYTES_MAX`].
 pub(crate) fn compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
     if bytes.len() > CONTENT_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "rows are too long to be packed"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "record list is too large to compress"));
     }
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     let mut compressed = vec![MARK];
@@ -63,20 +63,21 @@ pub(crate) fn compress(bytes: &[u8]) -> io::Result<Vec<u8>> {
 /// # Errors
 /// `bytes` is damaged, or its content is longer than [`CONTENT_BYTES_MAX`].
 pub(crate) fn decompress(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let damaged =
-        |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("packed rows are damaged: {what}"));
-    let rest = bytes.strip_prefix(&[MARK]).ok_or_else(|| damaged("they do not begin as such"))?;
-    let (length, frame) = rest.split_first_chunk::<4>().ok_or_else(|| damaged("they have no length"))?;
+    let damaged = |reason: &str| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("compressed record list is damaged: {reason}"))
+    };
+    let rest = bytes.strip_prefix(&[MARK]).ok_or_else(|| damaged("invalid first byte"))?;
+    let (length, frame) = rest.split_first_chunk::<4>().ok_or_else(|| damaged("missing length"))?;
     let length = u32::from_le_bytes(*length);
     if length & ZSTANDARD == 0 {
-        return Err(damaged("they are no Zstandard frame"));
+        return Err(damaged("not a Zstandard frame"));
     }
     let length = usize::try_from(length & !ZSTANDARD).map_err(|error| damaged(&error.to_string()))?;
     if length > CONTENT_BYTES_MAX {
-        return Err(damaged("they are too long"));
+        return Err(damaged("content is too long"));
     }
     let content = zstd::bulk::decompress(frame, length).map_err(|error| damaged(&error.to_string()))?;
-    if content.len() == length { Ok(content) } else { Err(damaged("they are cut short")) }
+    if content.len() == length { Ok(content) } else { Err(damaged("content is truncated")) }
 }
 
 #[cfg(test)]
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn compressed_bytes_come_back_and_any_others_are_refused() {
+    fn compressed_bytes_round_trip_and_other_bytes_are_rejected() {
         let long = b"credential/orders ".repeat(1_000);
         for bytes in [&long[..], b"x", b""] {
             assert_eq!(decompress(&compress(bytes).unwrap()).unwrap(), bytes);
@@ -109,20 +110,20 @@ mod tests {
         for length in 1..compressed.len() {
             assert!(decompress(&compressed[..length]).is_err(), "{length}");
         }
-        for (length, what) in [
+        for (length, expected) in [
             (u32::MAX, "too long"),
             (5 | ZSTANDARD, ""),
-            (5, "no Zstandard"),
-            (2_000_000 | ZSTANDARD, "cut short"),
+            (5, "not a Zstandard"),
+            (2_000_000 | ZSTANDARD, "truncated"),
         ] {
             let mut wrong = compressed.clone();
             wrong[1..5].copy_from_slice(&length.to_le_bytes());
-            assert!(decompress(&wrong).unwrap_err().to_string().contains(what), "{length}");
+            assert!(decompress(&wrong).unwrap_err().to_string().contains(expected), "{length}");
         }
     }
 
     #[test]
-    fn what_is_too_long_is_refused() {
+    fn oversized_content_is_rejected() {
         assert!(compress(&vec![0; CONTENT_BYTES_MAX + 1]).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! Builds a state from lists of its records. Several threads decode and hash them and another one collects the results
-//! in order, while the caller reads on.
+//! Builds a state from lists of records. Several threads decode and hash the lists, and another collects the results in
+//! order, while the caller keeps reading.
 
 use std::{
     io,
@@ -17,9 +17,9 @@ use model::{Part, State, table::RecordRef};
 use super::{RestoreError, compression, store::NewestLists};
 use crate::disk::invalid_data;
 
-/// Fewer where there are fewer cores.
+/// Maximum number of decoder threads. Hosts with fewer cores use fewer.
 const DECODERS_MAX: usize = 4;
-/// Lists that wait for a decoder, and decoded ones that wait to be collected.
+/// Capacity of each decoder's input and output queues.
 const WAITING: usize = 2;
 
 /// A compressed list of records.
@@ -30,12 +30,12 @@ pub(crate) struct RecordList {
 }
 
 impl RecordList {
-    /// The body of a frame of a snapshot.
+    /// Wraps the body of a snapshot frame.
     pub(crate) const fn of_snapshot(body: Bytes) -> Self {
         Self { number: 0, body }
     }
 
-    /// Leaves out the records that a newer list replaces.
+    /// Decodes the list, skipping records that a newer list replaces.
     pub(crate) fn decode(&self, newest: &NewestLists) -> Result<Part, RestoreError> {
         let list = compression::decompress(&self.body)?;
         let mut part = Part::default();
@@ -50,7 +50,7 @@ impl RecordList {
 
 #[derive(Debug)]
 pub(crate) struct StateLoader {
-    /// Lists go to the decoders in turn, and the results are collected in the same order.
+    /// Lists are distributed round-robin, and the results are collected in the same order.
     decoders: Vec<SyncSender<RecordList>>,
     threads: Vec<JoinHandle<()>>,
     next: usize,
@@ -67,12 +67,12 @@ impl StateLoader {
         let count = thread::available_parallelism().map_or(1, NonZero::get).min(DECODERS_MAX);
         let (mut decoders, mut threads, mut decoded) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..count {
-            let (lists, waiting) = sync_channel::<RecordList>(WAITING);
+            let (lists, queued) = sync_channel::<RecordList>(WAITING);
             let (parts, out) = sync_channel(WAITING);
             let newest = Arc::clone(&newest);
             let decode = move || {
-                for list in waiting {
-                    // The collector ends at the first error.
+                for list in queued {
+                    // The collector exits at the first error.
                     if parts.send(list.decode(&newest)).is_err() {
                         return;
                     }
@@ -87,24 +87,25 @@ impl StateLoader {
         Ok(Self { decoders, threads, next: 0, collector })
     }
 
-    /// Queues a list, and blocks while the queue is full. Returns false once loading has stopped; [`Self::finish`] says why.
+    /// Queues a list, blocking while the queue is full. Returns false once loading has stopped; [`Self::finish`] then
+    /// returns the error.
     pub(crate) fn push(&mut self, list: RecordList) -> bool {
         let decoder = &self.decoders[self.next];
         self.next = (self.next + 1) % self.decoders.len();
         decoder.send(list).is_ok()
     }
 
-    /// The state, and the number of its records.
+    /// Returns the state and its number of records.
     pub(crate) fn finish(self) -> Result<(State, u64), RestoreError> {
         drop(self.decoders);
         let loaded = self.collector.join().unwrap_or(Err(RestoreError::Panicked));
         // The collector cannot distinguish a decoder that panicked from one that finished.
-        let all_ended = self.threads.into_iter().map(JoinHandle::join).all(|ended| ended.is_ok());
-        if all_ended { loaded } else { Err(RestoreError::Panicked) }
+        let none_panicked = self.threads.into_iter().map(JoinHandle::join).all(|joined| joined.is_ok());
+        if none_panicked { loaded } else { Err(RestoreError::Panicked) }
     }
 }
 
-/// Collects the results until the next decoder in turn has finished.
+/// Collects the results round-robin until it reaches a decoder that has finished.
 fn collect(decoded: &[Receiver<Result<Part, RestoreError>>]) -> Result<(State, u64), RestoreError> {
     let mut loading = model::StateLoader::default();
     let mut records = 0;
@@ -141,7 +142,7 @@ mod tests {
             keys_from: None,
             declared_tasks: None,
         };
-        // As a table writes it: without the last fields while they say nothing.
+        // Encode it as a table does, which omits trailing fields that have default values.
         let mut value = postcard::to_stdvec(&identity).unwrap();
         assert_eq!(value.split_off(value.len() - 3), [0, 0, 0]);
         Record { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_lead_to_the_state_that_their_records_lead_to() {
+    fn loading_lists_yields_the_same_state_as_loading_their_records() {
         let rows: Vec<_> = (0..3_000).map(row).collect();
         let whole = State::load::<RestoreError>(rows.iter().cloned().map(Ok)).unwrap();
         for size in [13, 1_000, 5_000] {
@@ -166,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn no_list_leads_to_an_empty_state() {
+    fn loading_no_lists_yields_an_empty_state() {
         let (state, records) = StateLoader::start().unwrap().finish().unwrap();
         assert_eq!((state.digest(), records), (State::default().digest(), 0));
     }
 
     #[test]
-    fn a_list_that_does_not_decode_ends_it() {
+    fn an_undecodable_list_stops_loading() {
         let mut loader = StateLoader::start().unwrap();
         loader.push(list(&[row(1)]));
         loader.push(RecordList::of_snapshot(vec![9, 9, 9].into()));

@@ -1,4 +1,4 @@
-//! Applies committed entries to the model and publishes the state that results.
+//! The Raft state machine: applies committed entries to the model and publishes the resulting state.
 
 pub(crate) mod compression;
 mod loader;
@@ -41,12 +41,12 @@ pub(crate) use view::StateView;
 pub(crate) type Snapshot<Data = SnapshotFile> = openraft::Snapshot<CommittedLeaderId, u64, Member, Data>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// Where in the log a state stands.
+/// The log position that a state corresponds to.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StatePosition {
     /// Term and index of the last applied entry.
     pub(crate) applied: Option<(u64, u64)>,
-    /// The membership in force there.
+    /// The membership in effect at that entry.
     pub(crate) membership: StoredMembership,
     pub(crate) digest: Digest,
 }
@@ -57,37 +57,37 @@ impl StatePosition {
     }
 }
 
-/// A stored state cannot be used.
+/// The reason why a stored state cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
     #[error("stored state cannot be read")]
     Io(#[from] io::Error),
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("stored state does not have its digest")]
+    #[error("stored state does not match its digest")]
     Digest,
     #[error("stored state has a malformed entry")]
     Malformed,
-    /// The process ended while it was written.
+    /// The process exited while the state was being written.
     #[error("stored state is unfinished")]
     Unfinished,
-    #[error("stored state has lost the snapshot that it is built upon")]
+    #[error("the base snapshot of the stored state is missing")]
     BaseMissing,
-    #[error("the snapshot under the stored state is damaged")]
+    #[error("the base snapshot of the stored state is damaged")]
     BaseDamaged,
-    /// Another build wrote it.
+    /// A different version wrote the state.
     #[error("stored state has format {0}, which is not known to this build")]
     Format(u16),
-    /// Another process has it open, which says nothing about its content.
+    /// Another process has the store open. Its content may be intact.
     #[error("stored state is in use")]
     InUse,
-    /// Sled panics over some damage.
-    #[error("stored state made its reader panic")]
+    /// Sled panics on some kinds of damage.
+    #[error("reading the stored state caused a panic")]
     Panicked,
 }
 
 impl RestoreError {
-    /// Whether a newer build wrote the state: it is sound, and must stay as it is.
+    /// Returns whether a newer version wrote the state. Such a state is intact and must not be modified.
     pub(crate) const fn is_newer(&self) -> bool {
         matches!(self, Self::Load(LoadError::NewerLevel(_)))
     }
@@ -151,24 +151,24 @@ impl<S: StateStorage> RaftStateMachine<S::Config> for StateMachine<S> {
     where
         Entries: Stream<Item = io::Result<EntryResponder<S::Config>>> + Unpin + OptionalSend,
     {
-        let (mut entries, mut answers) = (entries.enumerate(), Vec::new());
-        while let Some((before, next)) = entries.next().await {
+        let (mut entries, mut responses) = (entries.enumerate(), Vec::new());
+        while let Some((already_applied, next)) = entries.next().await {
             let (entry, responder) = next?;
-            if before > 0 {
-                // There may be thousands, and this thread answers the leader's heartbeats too.
+            if already_applied > 0 {
+                // There may be thousands of entries, and this thread also handles the leader's heartbeats.
                 yield_now().await;
             }
             let index = entry.log_id.index;
             let outcomes = self.apply_entry(entry)?;
             self.view.keep_digest(index, &self.state);
-            answers.extend(responder.map(|responder| (responder, outcomes)));
+            responses.extend(responder.map(|responder| (responder, outcomes)));
         }
         self.storage.append_ledger(self.state.drain_ledger());
         let records = self.state.drain_changes();
         self.position.digest = self.state.digest();
         // Publish before responding, so that a caller can read its own write.
         self.publish();
-        for (responder, outcomes) in answers {
+        for (responder, outcomes) in responses {
             responder.send(outcomes);
         }
         self.storage.write(records, self.position.clone()).await
@@ -203,7 +203,7 @@ pub(crate) struct SnapshotBuilder<S> {
     state: State,
     position: StatePosition,
     storage: S,
-    /// The result of `begin_snapshot`: creating a builder cannot fail.
+    /// The result of `begin_snapshot`, deferred because creating a builder cannot return an error.
     begun: io::Result<()>,
 }
 

@@ -1,4 +1,4 @@
-//! One thread that writes the state behind `apply`. No caller waits for it.
+//! The thread that persists the state asynchronously after `apply`. Callers never wait for it.
 
 use std::{
     io,
@@ -23,31 +23,31 @@ use crate::{
     ledger::Ledger,
 };
 
-/// Jobs that may wait; with more of them `apply` waits.
+/// Capacity of the job queue. `apply` blocks while the queue is full.
 const QUEUE: usize = 4_096;
-/// Most records written together.
+/// Maximum number of records in one write.
 const GATHERED_RECORDS: usize = 60_000;
-/// How long records are gathered: only the last value of a row that changes again meanwhile is written.
+/// How long records are batched. If a row changes several times in that period, only its last value is written.
 const GATHER_FOR: Duration = Duration::from_secs(5);
-/// As many records as this are written, durably, as soon as nothing has come for [`QUIET`]: a start replays what is not
-/// durable from the log, which takes longer.
+/// A batch of at least this many records is written and synced as soon as no job has arrived for [`QUIET`]. At startup,
+/// anything that is not durable must be replayed from the log, which is slower.
 const MANY_RECORDS: usize = 1_000;
 const QUIET: Duration = Duration::from_millis(300);
 const GATHER_POLL: Duration = Duration::from_millis(10);
-/// Bounds what a start after a crash replays from the log.
+/// Limits how much of the log is replayed after a crash.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);
 
 enum Job {
     Write(Vec<Record>, StatePosition),
-    /// A snapshot of the state at this position is being made: later changes go to the next generation of the store.
+    /// A snapshot at this position has started. Later changes go to the next generation of the store.
     BeginSnapshot(StatePosition),
     /// That snapshot is durable.
     FinishSnapshot(StatePosition),
-    /// A snapshot of another node has replaced everything.
+    /// A snapshot from another node has replaced the whole state.
     Replace(StatePosition),
 }
 
-/// Sends jobs to the thread, which makes a last checkpoint and ends when the last clone is dropped.
+/// Sends jobs to the writer thread. When the last clone is dropped, the thread makes a final checkpoint and exits.
 #[derive(Clone)]
 pub(crate) struct StateWriter {
     jobs: mpsc::Sender<Job>,
@@ -56,8 +56,8 @@ pub(crate) struct StateWriter {
 }
 
 impl StateWriter {
-    /// Starts the thread with a store whose content reaches to `position`. Its errors are fatal to the node. A full
-    /// disk is not: then nothing is stored until the next snapshot, and the log is kept.
+    /// Starts the thread with a store that is current up to `position`. Write errors are fatal to the node, except for
+    /// a full disk: in that case nothing is stored until the next snapshot, and the log is retained.
     pub(crate) fn start(
         store: Store,
         position: StatePosition,
@@ -66,10 +66,10 @@ impl StateWriter {
         fatal: Arc<FatalSignal>,
     ) -> io::Result<(Self, thread::JoinHandle<()>)> {
         let (jobs, receiver) = mpsc::channel(QUEUE);
-        let folder = store.folder().to_path_buf();
+        let dir = store.folder().to_path_buf();
         space.set_store_bytes(store.bytes()?);
         let mut writer = WriterThread {
-            folder: folder.clone(),
+            dir: dir.clone(),
             store: Some(store),
             next: None,
             position,
@@ -79,9 +79,9 @@ impl StateWriter {
         };
         let work = move || {
             lower_priority();
-            // Raised before the queue is closed, or Raft would name the error of `apply` as the reason.
+            // Raise the error before the queue closes. Otherwise Raft would report the error from `apply` as the cause.
             if let Err(error) = catch_panic(|| writer.run()) {
-                fatal.raise(reason(&folder, &error));
+                fatal.raise(reason(&dir, &error));
             }
             drop(writer);
         };
@@ -110,7 +110,7 @@ impl StateWriter {
     }
 
     async fn send(&self, job: Job) -> io::Result<()> {
-        self.jobs.send(job).await.map_err(|_| io::Error::other("the state's writer has ended"))
+        self.jobs.send(job).await.map_err(|_| io::Error::other("the state writer has exited"))
     }
 
     pub(crate) async fn wait_for_space(&self) {
@@ -118,17 +118,17 @@ impl StateWriter {
     }
 }
 
-fn reason(folder: &Path, error: &io::Error) -> String {
-    format!("the state under `{}` cannot be written: {error}; {DISK_ADVICE}", folder.display())
+fn reason(dir: &Path, error: &io::Error) -> String {
+    format!("the state under `{}` cannot be written: {error}; {DISK_ADVICE}", dir.display())
 }
 
 struct WriterThread {
-    folder: PathBuf,
-    /// `None` after the disk was full: a restart begins with the snapshot then, and replays the log behind it.
+    dir: PathBuf,
+    /// `None` after the disk was full. A restart then loads the snapshot and replays the log after it.
     store: Option<Store>,
-    /// Takes what follows the snapshot that is being made.
+    /// Receives the changes that follow the snapshot in progress.
     next: Option<NextGeneration>,
-    /// How far the state goes that was sent.
+    /// The position of the latest state that the thread has received.
     position: StatePosition,
     inbox: Inbox,
     /// Always durable before the state that was applied with it.
@@ -142,13 +142,13 @@ impl WriterThread {
         while let Some(job) = self.inbox.next() {
             match job {
                 Job::Write(records, position) => {
-                    let gathered = self.inbox.gather(records, position)?;
-                    self.position = gathered.position;
+                    let batch = self.inbox.gather(records, position)?;
+                    self.position = batch.position;
                     if !self.flush_ledger()? {
                         return Ok(());
                     }
-                    self.attempt(|writer| writer.write(gathered.rows))?;
-                    if gathered.is_complete || checkpointed.elapsed() >= CHECKPOINT_EVERY {
+                    self.attempt(|writer| writer.write(batch.rows))?;
+                    if batch.is_complete || checkpointed.elapsed() >= CHECKPOINT_EVERY {
                         self.attempt(|writer| writer.checkpoint())?;
                         checkpointed = Instant::now();
                     }
@@ -185,16 +185,16 @@ impl WriterThread {
         self.store.as_ref().map_or(Ok(()), Store::checkpoint)
     }
 
-    /// Begins a store on the snapshot at `position`. The present one ends there.
+    /// Starts a new generation based on the snapshot at `position`. The current generation ends there.
     fn begin_generation(&mut self, position: &StatePosition) -> io::Result<()> {
         self.checkpoint()?;
-        // There is one if an earlier snapshot was never finished.
+        // A next generation already exists if an earlier snapshot was never finished.
         drop(self.next.take());
-        self.next = Some(NextGeneration::begin(&self.folder, position)?);
+        self.next = Some(NextGeneration::begin(&self.dir, position)?);
         Ok(())
     }
 
-    /// Replaces the store by the one on the snapshot at `position`, unless another snapshot has come meanwhile.
+    /// Switches to the generation based on the snapshot at `position`, unless another snapshot has superseded it.
     fn finish_generation(&mut self, position: &StatePosition) -> io::Result<()> {
         if let Some(next) = self.next.take_if(|next| next.is_based_on(position)) {
             self.store.take().map_or(Ok(()), close)?;
@@ -203,12 +203,12 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Makes the ledger durable, and waits while the disk is full. Returns false if the node ended meanwhile.
+    /// Makes the ledger durable, waiting while the disk is full. Returns false if the node stopped in the meantime.
     fn flush_ledger(&self) -> io::Result<bool> {
         loop {
             match self.ledger.flush() {
                 Err(error) if is_disk_full(&error) => {
-                    tracing::error!(%error, "no room for the ledger: it is written when there is some");
+                    tracing::error!(%error, "no disk space for the ledger; it will be written once space is freed");
                     if !self.space.wait_blocking(|| self.inbox.receiver.is_closed()) {
                         return Ok(false);
                     }
@@ -218,8 +218,8 @@ impl WriterThread {
         }
     }
 
-    /// Works on the store. When the disk is full, what sled has half written is removed; the next snapshot begins
-    /// another store, and the log is kept until then.
+    /// Runs `work` on the store. If the disk is full, removes the partially written store. The next snapshot starts a
+    /// new one, and the log is retained until then.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) -> io::Result<()> {
         match catch_panic(|| work(self)) {
             Ok(()) => {
@@ -230,16 +230,16 @@ impl WriterThread {
             }
             // Sled may panic when the disk is full.
             Err(error) if is_disk_full(&error) || (error.kind() == PANICKED && self.space.is_low()) => {
-                tracing::error!(%error, "no room for the state: it is kept in the log until there is some");
+                tracing::error!(%error, "no disk space for the state; retaining the log until space is freed");
                 for closed in
                     [self.store.take().map(close), self.next.take().map(close)].into_iter().flatten()
                 {
                     if let Err(later) = closed {
-                        tracing::debug!(%later, "closing the state failed too");
+                        tracing::debug!(%later, "also failed to close the state store");
                     }
                 }
                 self.space.set_store_bytes(0);
-                Store::remove_all(&self.folder)
+                Store::remove_all(&self.dir)
             }
             Err(error) => Err(error),
         }
@@ -254,20 +254,20 @@ fn close<T>(store: T) -> io::Result<()> {
     })
 }
 
-/// The kind of the error that stands for a panic: sled panics over some errors of the disk.
+/// The error kind that represents a caught panic. Sled panics on some disk errors.
 const PANICKED: io::ErrorKind = io::ErrorKind::Other;
 
 fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = panic.downcast_ref::<String>().map(String::as_str);
-        let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a word");
-        Err(io::Error::new(PANICKED, format!("its writer panicked: {message}")))
+        let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        Err(io::Error::new(PANICKED, format!("the state writer panicked: {message}")))
     })
 }
 
 struct Inbox {
     receiver: mpsc::Receiver<Job>,
-    /// A job that was received while gathering, and is not done yet.
+    /// A job that was received while batching and has not been handled yet.
     next: Option<Job>,
     gather_for: Duration,
 }
@@ -276,7 +276,7 @@ struct Inbox {
 struct WriteBatch {
     rows: ChangedRows,
     position: StatePosition,
-    /// Whether there are many and none has arrived for a while.
+    /// Whether the batch is large and no record has arrived for a while.
     is_complete: bool,
 }
 
@@ -285,18 +285,18 @@ impl Inbox {
         self.next.take().or_else(|| self.receiver.blocking_recv())
     }
 
-    /// Adds the following writes, up to another kind of job, until there are enough or time is up.
+    /// Batches the following writes until the batch is full, the time is up, or a different kind of job arrives.
     fn gather(&mut self, records: Vec<Record>, position: StatePosition) -> io::Result<WriteBatch> {
-        let end = Instant::now() + self.gather_for;
-        let mut gathered = WriteBatch { rows: ChangedRows::default(), position, is_complete: false };
-        gathered.rows.add(records)?;
-        let mut last = Instant::now();
-        while gathered.rows.len() < GATHERED_RECORDS {
+        let deadline = Instant::now() + self.gather_for;
+        let mut batch = WriteBatch { rows: ChangedRows::default(), position, is_complete: false };
+        batch.rows.add(records)?;
+        let mut last_received = Instant::now();
+        while batch.rows.len() < GATHERED_RECORDS {
             match self.receiver.try_recv() {
                 Ok(Job::Write(more, position)) => {
-                    gathered.rows.add(more)?;
-                    gathered.position = position;
-                    last = Instant::now();
+                    batch.rows.add(more)?;
+                    batch.position = position;
+                    last_received = Instant::now();
                 }
                 Ok(other) => {
                     self.next = Some(other);
@@ -304,15 +304,15 @@ impl Inbox {
                 }
                 Err(mpsc::error::TryRecvError::Disconnected) => break,
                 Err(mpsc::error::TryRecvError::Empty) => {
-                    gathered.is_complete = gathered.rows.len() >= MANY_RECORDS && last.elapsed() >= QUIET;
-                    if gathered.is_complete || Instant::now() >= end {
+                    batch.is_complete = batch.rows.len() >= MANY_RECORDS && last_received.elapsed() >= QUIET;
+                    if batch.is_complete || Instant::now() >= deadline {
                         break;
                     }
                     thread::sleep(GATHER_POLL);
                 }
             }
         }
-        Ok(gathered)
+        Ok(batch)
     }
 }
 
@@ -334,8 +334,8 @@ mod tests {
         for number in 1..MANY_RECORDS {
             jobs.try_send(Job::Write(vec![record(number)], StatePosition::default())).ok().unwrap();
         }
-        let gathered = inbox.gather(vec![record(0)], StatePosition::default()).unwrap();
-        assert!(gathered.is_complete);
-        assert_eq!(gathered.rows.len(), MANY_RECORDS);
+        let batch = inbox.gather(vec![record(0)], StatePosition::default()).unwrap();
+        assert!(batch.is_complete);
+        assert_eq!(batch.rows.len(), MANY_RECORDS);
     }
 }

@@ -13,14 +13,14 @@ use crate::{
 
 /// Clones share the storage.
 pub(crate) trait StateStorage: Clone + Send + Sync + 'static {
-    /// Names the runtime.
+    /// Selects the async runtime.
     type Config: SharedTypeConfig;
     type Snapshot: Send + 'static;
 
-    /// Takes new entries of the ledger. Called before [`StateStorage::write`] with the changes that they belong to.
+    /// Appends new ledger entries. Called before [`StateStorage::write`] is called with the corresponding changes.
     fn append_ledger(&self, entries: Vec<LedgerEntry>);
 
-    /// Takes changed records. They become durable some time later.
+    /// Queues changed records. They become durable later.
     fn write(
         &self,
         records: Vec<Record>,
@@ -30,14 +30,14 @@ pub(crate) trait StateStorage: Clone + Send + Sync + 'static {
     /// Announces a snapshot of everything written so far.
     fn begin_snapshot(&self, position: StatePosition) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Makes the announced snapshot, which is durable when this returns. More may be written meanwhile.
+    /// Builds the announced snapshot, which is durable when this returns. Writes may continue in the meantime.
     fn build_snapshot(
         &self,
         state: State,
         position: StatePosition,
     ) -> impl Future<Output = io::Result<Snapshot<Self::Snapshot>>> + Send;
 
-    /// Replaces everything with a snapshot from another node, which is checked and durable when this returns.
+    /// Replaces the whole state with a snapshot from another node, which is verified and durable when this returns.
     fn install_snapshot(
         &self,
         snapshot: Self::Snapshot,
@@ -46,7 +46,7 @@ pub(crate) trait StateStorage: Clone + Send + Sync + 'static {
     fn newest_snapshot(&self) -> Option<Snapshot<Self::Snapshot>>;
 }
 
-/// Snapshots in files, and the changes since the newest one in sled.
+/// Stores snapshots in files, and the changes since the newest snapshot in sled.
 #[derive(Clone)]
 pub(crate) struct DiskStorage {
     writer: StateWriter,
@@ -77,17 +77,17 @@ impl StateStorage for DiskStorage {
 
     async fn build_snapshot(&self, state: State, position: StatePosition) -> io::Result<Snapshot> {
         loop {
-            let (folder, ledger) = (Arc::clone(&self.snapshots), Arc::clone(self.writer.ledger()));
+            let (dir, ledger) = (Arc::clone(&self.snapshots), Arc::clone(self.writer.ledger()));
             let (state, position) = (state.clone(), position.clone());
             let write = move || {
-                // The log is purged behind a snapshot, so the ledger entries that it led to must be durable first.
+                // A snapshot allows the log to be purged, so the ledger entries derived from it must be durable first.
                 ledger.flush()?;
-                folder.write(&state, position)
+                dir.write(&state, position)
             };
             match in_background("snapshot-writer", write).await {
-                // Meanwhile the log is not purged.
+                // The log is not purged while this waits.
                 Err(error) if is_disk_full(&error) => {
-                    tracing::warn!(%error, "no room for a snapshot: it is made when there is some");
+                    tracing::warn!(%error, "no disk space to build a snapshot; retrying once space is freed");
                     self.writer.wait_for_space().await;
                 }
                 Err(error) => {
@@ -105,10 +105,10 @@ impl StateStorage for DiskStorage {
     }
 
     async fn install_snapshot(&self, snapshot: SnapshotFile) -> io::Result<(State, StatePosition)> {
-        let folder = Arc::clone(&self.snapshots);
+        let dir = Arc::clone(&self.snapshots);
         let (snapshot, state) = blocking(move || {
             let state = snapshot.load()?;
-            Ok((folder.adopt(snapshot.without_state())?, state))
+            Ok((dir.adopt(snapshot.without_state())?, state))
         })
         .await?;
         let position = snapshot.head().position.clone();

@@ -33,13 +33,13 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn open(folder: &Path) -> Self {
-        let snapshots = Arc::new(SnapshotFolder::open(folder.join("snapshots")).unwrap());
-        let opened = Store::open(folder.join("state"), snapshots.newest().as_ref());
+    fn open(dir: &Path) -> Self {
+        let snapshots = Arc::new(SnapshotFolder::open(dir.join("snapshots")).unwrap());
+        let opened = Store::open(dir.join("state"), snapshots.newest().as_ref());
         let (store, state, position) = opened.unwrap();
         let fatal = Arc::new(FatalSignal::new());
-        let space = FreeSpace::open(folder.to_path_buf()).unwrap();
-        let ledger = Ledger::open(folder.join("ledger"), &folder.join("damaged"), state.ledger_head());
+        let space = FreeSpace::open(dir.to_path_buf()).unwrap();
+        let ledger = Ledger::open(dir.join("ledger"), &dir.join("damaged"), state.ledger_head());
         let ledger = Arc::new(ledger.unwrap());
         let started = StateWriter::start(store, position.clone(), ledger, space, Arc::clone(&fatal));
         let (writer, writer_thread) = started.unwrap();
@@ -91,13 +91,13 @@ fn has_all(state: &State, names: &[String]) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_applied_state_is_there_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut first = Fixture::open(folder.path());
+async fn an_applied_state_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first = Fixture::open(dir.path());
     first.apply(vec![puts(0, &names(0, 10)), puts(1, &names(10, 20))]).await.unwrap();
     let digest = first.view.state().digest();
     first.close();
-    let mut second = Fixture::open(folder.path());
+    let mut second = Fixture::open(dir.path());
     assert_eq!(second.machine.applied_state().await.unwrap().0, Some(log_id(1, 1)));
     assert!(has_all(&second.view.state(), &names(0, 20)));
     assert_eq!(second.view.state().digest(), digest);
@@ -106,8 +106,8 @@ async fn an_applied_state_is_there_after_a_restart() {
 
 #[tokio::test]
 async fn other_tasks_run_between_two_entries() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut fixture = Fixture::open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::open(dir.path());
     let mut applying = Box::pin(fixture.apply(vec![puts(0, &names(0, 1)), puts(1, &names(1, 2))]));
     assert!(poll!(&mut applying).is_pending());
     applying.await.unwrap();
@@ -117,8 +117,8 @@ async fn other_tasks_run_between_two_entries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_command_stops_the_node_and_nothing_of_its_entry_is_applied() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut fixture = Fixture::open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::open(dir.path());
     fixture.apply(vec![puts(0, &names(0, 1))]).await.unwrap();
     let mut unknown = put("unknown").encode();
     unknown[1..3].copy_from_slice(&u16::MAX.to_le_bytes());
@@ -156,8 +156,8 @@ async fn a_snapshot_carries_the_state_to_another_node() {
 }
 
 /// A node with many rows, and its snapshot.
-async fn node_with_snapshot(folder: &Path) -> (Fixture, Snapshot<SnapshotFile>) {
-    let mut node = Fixture::open(folder);
+async fn node_with_snapshot(dir: &Path) -> (Fixture, Snapshot<SnapshotFile>) {
+    let mut node = Fixture::open(dir);
     for index in 0..20 {
         let start = usize::try_from(index).unwrap() * 300;
         node.apply(vec![puts(index, &names(start, start + 300))]).await.unwrap();
@@ -178,8 +178,8 @@ async fn install(snapshot: &Snapshot<SnapshotFile>, node: &mut Fixture) {
     node.machine.install_snapshot(&snapshot.meta, received).await.unwrap();
 }
 
-fn generations(folder: &Path) -> usize {
-    fs::read_dir(folder.join("state")).unwrap().count()
+fn generations(dir: &Path) -> usize {
+    fs::read_dir(dir.join("state")).unwrap().count()
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -201,7 +201,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_killed_before_its_store_is_based_on_a_snapshot_starts_with_the_snapshot() {
-    let (from, to, left) =
+    let (from, to, after_crash) =
         (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (sender, snapshot) = node_with_snapshot(from.path()).await;
     let digest = sender.view.state().digest();
@@ -211,15 +211,15 @@ async fn a_node_that_is_killed_before_its_store_is_based_on_a_snapshot_starts_wi
     receiver.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     receiver.apply(vec![puts(1, &["another".into()])]).await.unwrap();
     receiver.close();
-    // A store that is based on the snapshot before.
-    copy(&to.path().join("state"), &left.path().join("state"));
+    // Keep a store that is based on the previous snapshot.
+    copy(&to.path().join("state"), &after_crash.path().join("state"));
     let mut receiver = Fixture::open(to.path());
     install(&snapshot, &mut receiver).await;
-    assert_eq!(receiver.view.state().digest(), digest, "it goes on at once");
-    copy(&to.path().join("snapshots"), &left.path().join("snapshots"));
+    assert_eq!(receiver.view.state().digest(), digest, "the snapshot takes effect immediately");
+    copy(&to.path().join("snapshots"), &after_crash.path().join("snapshots"));
     receiver.close();
 
-    let mut restarted = Fixture::open(left.path());
+    let mut restarted = Fixture::open(after_crash.path());
     assert_eq!(restarted.machine.applied_state().await.unwrap().0, None);
     // As Raft does with a snapshot that is ahead of the state.
     let current = restarted.machine.get_current_snapshot().await.unwrap().unwrap();
@@ -227,66 +227,69 @@ async fn a_node_that_is_killed_before_its_store_is_based_on_a_snapshot_starts_wi
     restarted.machine.install_snapshot(&current.meta, current.snapshot).await.unwrap();
     assert_eq!(restarted.view.state().digest(), digest);
     restarted.close();
-    let again = Fixture::open(left.path());
+    let again = Fixture::open(after_crash.path());
     assert_eq!(again.view.state().digest(), digest);
-    assert_eq!(generations(left.path()), 1);
+    assert_eq!(generations(after_crash.path()), 1);
     again.close();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfinished_generation_does_not_hide_the_one_before_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut fixture = Fixture::open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::open(dir.path());
     fixture.apply(vec![puts(0, &names(0, 10))]).await.unwrap();
     fixture.close();
-    drop(NextGeneration::begin(&folder.path().join("state"), &StatePosition::default()).unwrap());
-    let mut restarted = Fixture::open(folder.path());
+    drop(NextGeneration::begin(&dir.path().join("state"), &StatePosition::default()).unwrap());
+    let mut restarted = Fixture::open(dir.path());
     assert_eq!(restarted.machine.applied_state().await.unwrap().0, Some(log_id(1, 0)));
     assert!(has_all(&restarted.view.state(), &names(0, 10)));
     restarted.close();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_during_a_snapshot_are_stored_behind_it() {
-    let (folder, left) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (mut node, _) = node_with_snapshot(folder.path()).await;
+async fn changes_during_a_snapshot_are_stored_in_the_next_generation() {
+    let (dir, after_crash) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (mut node, _) = node_with_snapshot(dir.path()).await;
     node.apply(vec![puts(20, &names(5_000, 7_000))]).await.unwrap();
     let before = node.view.state().digest();
     let mut builder = node.machine.get_snapshot_builder().await;
     // New rows, and rows that are also in the snapshot.
     node.apply(vec![puts(21, &names(6_500, 7_500))]).await.unwrap();
-    // The first is that of an empty node, the second that of the snapshot before.
-    eventually(|| folder.path().join("state/0000000003").exists());
-    // What a process leaves behind that is killed here; the log has the rest.
-    copy(&folder.path().join("state"), &left.path().join("state"));
-    copy(&folder.path().join("snapshots"), &left.path().join("snapshots"));
+    // Generation 1 belongs to the empty node, and generation 2 to the previous snapshot.
+    eventually(|| dir.path().join("state/0000000003").exists());
+    // Copy what a process that is killed here would leave behind. The log has the rest.
+    copy(&dir.path().join("state"), &after_crash.path().join("state"));
+    copy(&dir.path().join("snapshots"), &after_crash.path().join("snapshots"));
     builder.build_snapshot().await.unwrap();
     node.apply(vec![puts(22, &names(7_400, 7_600))]).await.unwrap();
     let digest = node.view.state().digest();
     drop(builder);
     node.close();
-    assert_eq!(generations(folder.path()), 1);
+    assert_eq!(generations(dir.path()), 1);
 
-    let mut killed = Fixture::open(left.path());
+    let mut killed = Fixture::open(after_crash.path());
     assert_eq!(killed.machine.applied_state().await.unwrap().0, Some(log_id(1, 20)));
     assert_eq!(killed.view.state().digest(), before);
     killed.close();
-    let mut restarted = Fixture::open(folder.path());
+    let mut restarted = Fixture::open(dir.path());
     assert_eq!(restarted.machine.applied_state().await.unwrap().0, Some(log_id(1, 22)));
     assert_eq!(restarted.view.state().digest(), digest);
     // The audit log continues in the group where it ended.
     restarted.apply(vec![puts(23, &names(0, 3))]).await.unwrap();
     let digest = restarted.view.state().digest();
     restarted.close();
-    let again = Fixture::open(folder.path());
+    let again = Fixture::open(dir.path());
     assert_eq!(again.view.state().digest(), digest);
     again.close();
 }
 
 fn eventually(condition: impl Fn() -> bool) {
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < std::time::Duration::from_secs(60), "it never happens");
+        assert!(
+            started.elapsed() < std::time::Duration::from_secs(60),
+            "timed out waiting for the condition"
+        );
         std::thread::yield_now();
     }
 }
@@ -311,21 +314,21 @@ async fn a_snapshot_that_comes_too_late_does_not_replace_a_newer_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_based_on_a_damaged_snapshot_is_given_up() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut node, snapshot) = node_with_snapshot(folder.path()).await;
+async fn a_store_based_on_a_damaged_snapshot_is_discarded() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut node, snapshot) = node_with_snapshot(dir.path()).await;
     node.apply(vec![puts(20, &names(0, 10))]).await.unwrap();
     node.close();
-    let path = fs::read_dir(folder.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    let path = fs::read_dir(dir.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
     let whole = fs::read(&path).unwrap();
-    for place in (64..whole.len()).step_by(whole.len() / 20) {
+    for offset in (64..whole.len()).step_by(whole.len() / 20) {
         let copied = tempfile::tempdir().unwrap();
-        copy(folder.path(), copied.path());
+        copy(dir.path(), copied.path());
         let mut flipped = whole.clone();
-        flipped[place] ^= 0x10;
+        flipped[offset] ^= 0x10;
         fs::write(copied.path().join("snapshots").join(path.file_name().unwrap()), flipped).unwrap();
         let mut restarted = Fixture::open(copied.path());
-        assert_eq!(restarted.machine.applied_state().await.unwrap().0, None, "flipped at {place}");
+        assert_eq!(restarted.machine.applied_state().await.unwrap().0, None, "flipped at {offset}");
         let current = restarted.snapshots.newest();
         assert!(current.is_none_or(|current| current.meta() == snapshot.meta && current.load().is_err()));
         restarted.close();
@@ -334,39 +337,39 @@ async fn a_store_based_on_a_damaged_snapshot_is_given_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_is_never_loaded() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut fixture = Fixture::open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::open(dir.path());
     fixture.apply(vec![puts(0, &names(0, 5))]).await.unwrap();
     fixture.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     fixture.close();
-    let path = fs::read_dir(folder.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    let path = fs::read_dir(dir.path().join("snapshots")).unwrap().next().unwrap().unwrap().path();
     let whole = fs::read(&path).unwrap();
     let load = |bytes: &[u8]| {
         let other = tempfile::tempdir().unwrap();
         fs::write(other.path().join(path.file_name().unwrap()), bytes).unwrap();
-        let folder = SnapshotFolder::open(other.path().to_path_buf()).unwrap();
-        folder.newest().is_some_and(|snapshot| snapshot.load().is_ok())
+        let dir = SnapshotFolder::open(other.path().to_path_buf()).unwrap();
+        dir.newest().is_some_and(|snapshot| snapshot.load().is_ok())
     };
     assert!(load(&whole));
-    for place in 0..whole.len() {
+    for offset in 0..whole.len() {
         let mut flipped = whole.clone();
-        flipped[place] ^= 0x10;
-        assert!(!load(&flipped), "flipped at {place}");
+        flipped[offset] ^= 0x10;
+        assert!(!load(&flipped), "flipped at {offset}");
     }
     for length in (0..whole.len()).step_by(7) {
         assert!(!load(&whole[..length]), "cut at {length}");
     }
 }
 
-/// A program that does not know the feature level sets it aside.
+/// A version that does not support the feature level sets intact snapshots aside.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sound_snapshot_that_was_set_aside_is_used_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut fixture = Fixture::open(folder.path());
+async fn an_intact_snapshot_that_was_set_aside_is_used_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::open(dir.path());
     fixture.apply(vec![puts(0, &names(0, 5))]).await.unwrap();
     fixture.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     fixture.close();
-    let snapshots = folder.path().join("snapshots");
+    let snapshots = dir.path().join("snapshots");
     let path = fs::read_dir(&snapshots).unwrap().next().unwrap().unwrap().path();
     let (aside, mut bytes) = (path.with_extension("damaged"), fs::read(&path).unwrap());
     fs::rename(&path, &aside).unwrap();
@@ -382,10 +385,10 @@ async fn a_sound_snapshot_that_was_set_aside_is_used_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_fails_is_fatal() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut fixture = Fixture::open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::open(dir.path());
     fixture.apply(vec![puts(0, &names(0, 1))]).await.unwrap();
-    fs::remove_dir_all(folder.path().join("state")).unwrap();
+    fs::remove_dir_all(dir.path().join("state")).unwrap();
     drop(fixture.machine.get_snapshot_builder().await);
     assert!(fixture.fatal.wait().await.contains("cannot be written"));
 }

@@ -12,12 +12,12 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::sync::lock;
 
-/// Entries between two digests that are kept. All nodes must choose the same entries.
+/// A digest is kept at every multiple of this index. All nodes must use the same value.
 const DIGEST_EVERY: u64 = 64;
-/// Digests that are kept. A node that lags by fewer can be compared.
+/// Number of digests kept. A node can be compared with a peer that lags by fewer digests than this.
 const DIGESTS: usize = 256;
 
-/// How far this node is and who leads. It only wakes those who watch: the data is in the state.
+/// This node's applied index and current leader. It only serves to wake watchers, which read the data from the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The index of the last applied entry.
@@ -29,15 +29,15 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Waits for a change, but at least for `rest`, so that a reader looks once for many entries.
+    /// Waits for a change, but at least for `min_wait`, so that a reader handles many entries in one pass.
     ///
     /// # Errors
     /// The node has stopped.
     pub async fn next(
         progress: &mut watch::Receiver<Self>,
-        rest: Duration,
+        min_wait: Duration,
     ) -> Result<(), watch::error::RecvError> {
-        tokio::time::sleep(rest).await;
+        tokio::time::sleep(min_wait).await;
         progress.changed().await
     }
 }
@@ -64,7 +64,7 @@ impl StateView {
 
     /// The newest applied state with the index of the last entry in it.
     pub(crate) fn state_with_index(&self) -> (Arc<State>, Option<u64>) {
-        // `publish` sets both while nobody borrows.
+        // `publish` updates both under the watch channel's lock, so they are consistent while it is borrowed.
         let progress = self.progress.borrow();
         (self.state(), progress.applied)
     }
@@ -73,8 +73,8 @@ impl StateView {
         &self.progress
     }
 
-    /// Waits until this node has applied the entry at `index`, but no longer than `deadline`: a node that is cut off
-    /// catches up later.
+    /// Waits until this node has applied the entry at `index`, or until `deadline`. A partitioned node catches up
+    /// later.
     pub(crate) async fn wait_for(&self, index: u64, deadline: Instant) {
         if self.progress.borrow().applied >= Some(index) {
             return;
@@ -89,7 +89,7 @@ impl StateView {
         lock(&self.digests).clone()
     }
 
-    /// Keeps the digest of `state`, which the entry at `index` has led to, if that entry is one to compare.
+    /// Records the digest of `state` after the entry at `index`, if that index is one that nodes compare.
     pub(super) fn keep_digest(&self, index: u64, state: &State) {
         if !index.is_multiple_of(DIGEST_EVERY) {
             return;

@@ -1,9 +1,9 @@
-//! Decides after a start whether this node may take part with its storage, and lets it rejoin if not.
+//! Decides at startup whether this node may participate with its storage, and rejoins the cluster if not.
 //!
-//! Votes and acknowledgements count for a storage. Before this node gives the first one it asks the others whether they
-//! know it with this storage, and whether the storage still has everything that it acknowledged. A storage that was
-//! wiped, rolled back or cut short does not vote: the node rejoins as a learner with a new storage UUID, for which
-//! nothing was ever acknowledged.
+//! Votes and acknowledgements are tied to a storage. Before this node sends any, it checks with its peers that it is
+//! registered with this storage and that the storage still contains everything that it acknowledged. A node whose
+//! storage was wiped, rolled back or truncated does not vote. It rejoins as a learner under a new storage UUID, for
+//! which nothing has been acknowledged.
 
 use std::{future, io, sync::Arc, time::Duration};
 
@@ -24,26 +24,26 @@ use crate::{
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Time between the first campaigns of two nodes that were admitted at the same time.
 const CAMPAIGN_STAGGER: Duration = Duration::from_millis(25);
-/// How often a starting node campaigns before it leaves that to its election timeout, and the wait after each time.
+/// How many times a starting node campaigns before it falls back to its election timeout, and the delay after each try.
 const FIRST_CAMPAIGNS: u32 = 5;
 const CAMPAIGN_AGAIN: Duration = Duration::from_secs(3);
 
-/// What the task needs of the node. A simulation has its own.
+/// The node operations that the admission task needs. The simulation has its own implementation.
 pub(crate) trait AdmissionEnvironment: Send + Sync {
-    /// The newest membership in the log of this node.
+    /// Returns the latest membership in this node's log.
     fn own_membership(&self) -> MembershipView;
-    /// Whether this node campaigns when it misses its leader.
+    /// Sets whether this node campaigns when its election timeout expires.
     fn enable_elections(&self, enabled: bool);
-    /// Campaigns now, if the others would vote for this node.
+    /// Campaigns immediately, if a pre-vote succeeds.
     fn campaign(&self) -> impl Future<Output = ()> + Send;
-    /// The other members; before there is a membership, the other nodes of the settings.
+    /// Returns the other members, or the other configured nodes if there is no membership yet.
     fn members(&self) -> Vec<NodeId>;
-    /// Asks every known node, and returns the answers. Does not wait long for late ones once `is_enough`.
+    /// Polls every known node and returns the responses. Once `is_enough` is true, waits only briefly for the rest.
     fn ask_peers(
         &self,
         is_enough: impl Fn(&[PeerInfo]) -> bool + Send + Sync,
     ) -> impl Future<Output = Vec<PeerInfo>> + Send;
-    /// Asks the leader to take this node in with `storage`. `None` when no leader was found.
+    /// Asks the leader to add this node with `storage`. Returns `None` if no leader was found.
     fn rejoin(&self, storage: Uuid) -> impl Future<Output = Option<RejoinResult>> + Send;
     fn renew_storage_id(&self) -> impl Future<Output = io::Result<Uuid>> + Send;
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
@@ -53,9 +53,9 @@ pub(crate) trait AdmissionEnvironment: Send + Sync {
 pub(crate) struct AdmissionTask<E> {
     pub(crate) node: NodeId,
     pub(crate) rejoin: Rejoin,
-    /// Where the log of this storage ended at the start.
+    /// Where this storage's log ended at startup.
     pub(crate) position: LogPosition,
-    /// What this storage had acknowledged according to its own mark.
+    /// The position that this storage had acknowledged according to its durable mark.
     pub(crate) marked: Option<AckedPosition>,
     pub(crate) admission: Arc<PeerAdmission>,
     pub(crate) environment: E,
@@ -71,9 +71,9 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         }
     }
 
-    /// Asks the others for admission, and again whenever that is in doubt.
+    /// Requests admission from the peers, and again whenever this node's membership is in doubt.
     async fn take_part(&self) {
-        // Only the first time: what this node acknowledges once it was admitted goes beyond its position at the start.
+        // Check the startup position only once: after admission, this node acknowledges entries beyond it.
         let mut position = Some(self.position);
         loop {
             self.ask_for_admission(position.take()).await;
@@ -82,7 +82,7 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
                 () = self.admission.in_doubt.notified() => {}
                 () = self.campaign_as_voter() => {}
             }
-            tracing::warn!("the other nodes do not count this one in: it asks them");
+            tracing::warn!("this node is missing from the latest membership; checking its admission again");
         }
     }
 
@@ -110,8 +110,8 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         }
     }
 
-    /// Campaigns as soon as this node's own log says that it votes; until then it catches up. The admission is not
-    /// enough, because that is what the others know.
+    /// Campaigns as soon as this node's own log lists it as a voter; until then the node catches up. Admission alone is
+    /// not enough, because it reflects the peers' logs.
     async fn campaign_as_voter(&self) {
         while !self.environment.own_membership().has_voter(self.node, self.admission.storage())
             && !is_mutated(Mutation::FormerMajority)
@@ -120,9 +120,9 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         }
         self.environment.enable_elections(true);
         // After a full restart there is no leader, so campaign at once instead of waiting for an election timeout.
-        // Pre-vote protects a live leader. The node that was admitted last finds the others ready.
+        // Pre-vote protects a live leader. The last node to be admitted finds the others ready to vote.
         let slot = u32::try_from(self.node.0 % ELECTION_SLOTS).unwrap_or_default();
-        // On a busy machine the stagger is too short, and the votes can split: each round staggers further.
+        // On a busy host the stagger may be too short and the vote may split, so each round increases it.
         for round in 1..=FIRST_CAMPAIGNS {
             self.environment.sleep(CAMPAIGN_STAGGER * slot * round * round).await;
             if self.admission.heartbeat.is_within(Duration::MAX) {
@@ -134,13 +134,13 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         future::pending().await
     }
 
-    /// The id of a removed node is never used again, and neither is its data.
+    /// Stops a removed node. Neither its id nor its data is ever reused.
     async fn stop_removed(&self, reason: &str) {
         self.environment.enable_elections(false);
         self.admission.exclude(ExclusionReason::Removed);
         self.environment.stop_node(format!(
-            "`{}` was removed from the cluster: {reason}; its number is never given again. To let this machine come back, \
-             let it join anew with an empty data folder: `revolve cluster join`",
+            "`{}` was removed from the cluster: {reason}; its node id is never reused. To add this host again, run \
+             `revolve cluster join` with an empty data directory",
             self.node
         ));
         future::pending().await
@@ -154,9 +154,9 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
             tracing::error!(reason = %exclusion, "this node does not vote");
         }
         self.admission.exclude(exclusion);
-        // A node that is no member yet has nothing to give up.
+        // A node that is not a member yet has nothing to lose, so it needs no permission.
         if self.rejoin == Rejoin::Manual && exclusion != ExclusionReason::NoMember {
-            tracing::error!("start it with `--rejoin` to let it come back as a learner");
+            tracing::error!("start this node with `--rejoin` to let it rejoin as a learner");
             self.admission.rejoin_permitted.notified().await;
         }
         let storage = match exclusion {
@@ -168,21 +168,21 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
         match storage {
             Ok(storage) => self.admission.open_for(storage),
             Err(error) => {
-                self.environment.stop_node(format!("the identity cannot be written: {error}"));
+                self.environment.stop_node(format!("the storage id cannot be written: {error}"));
                 return future::pending().await;
             }
         }
         self.rejoin().await;
     }
 
-    /// Asks the leader to take this node in, until this node's own membership says that it did.
+    /// Asks the leader to add this node, until this node's own membership shows that it was added.
     async fn rejoin(&self) {
         let storage = self.admission.storage();
         let mut logged = None;
         loop {
             let own = self.environment.own_membership();
             if own.has_voter(self.node, storage) {
-                tracing::info!(%storage, "this node votes again");
+                tracing::info!(%storage, "this node is a voter again");
                 return self.admission.admit();
             }
             let infos = self.environment.ask_peers(|_| false).await;
@@ -192,11 +192,11 @@ impl<E: AdmissionEnvironment> AdmissionTask<E> {
             let is_member = own.members.get(&self.node).is_some_and(|member| member.storage == storage);
             match self.environment.rejoin(storage).await {
                 Some(RejoinResult::Learner { stays: true, .. }) if is_member => {
-                    tracing::info!(%storage, "this node takes part as a learner, until it is promoted");
+                    tracing::info!(%storage, "this node is a learner until it is promoted");
                     return self.admission.admit();
                 }
                 Some(RejoinResult::Refused(reason)) if logged.as_ref() != Some(&reason) => {
-                    tracing::warn!(reason, "the leader does not take this node in yet");
+                    tracing::warn!(reason, "the leader cannot add this node yet");
                     logged = Some(reason);
                 }
                 result => tracing::debug!(?result, "this node is rejoining"),
@@ -216,10 +216,10 @@ mod tests {
     const FORMER: Uuid = Uuid::from_u128(10);
     const PRESENT: Uuid = Uuid::from_u128(11);
     const OTHER: Uuid = Uuid::from_u128(20);
-    /// More rounds than anything here takes.
+    /// More scheduler rounds than any test here needs.
     const ROUNDS: usize = 1_000;
 
-    /// Node 1 with one other, whose answer is always the same.
+    /// Node 1 with one peer that always sends the same response.
     #[derive(Default)]
     struct Fixture {
         own_membership: MembershipView,
@@ -277,7 +277,7 @@ mod tests {
         Some(PeerInfo::of(NodeId(2), OTHER, membership))
     }
 
-    /// Starts node 1 with its present storage.
+    /// Starts node 1 with its current storage.
     fn start(own_membership: MembershipView, answer: Option<PeerInfo>) -> Arc<Mutex<Fixture>> {
         let fixture = Arc::new(Mutex::new(Fixture { own_membership, answer, ..Fixture::default() }));
         let task = AdmissionTask {
@@ -303,13 +303,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_alone_in_its_cluster_campaigns_at_once() {
-        // Formed by one node, shrunk to one, or restored: its own log says so.
+    async fn the_only_member_campaigns_immediately() {
+        // Its own log shows a single-node cluster, whether it was formed, shrunk or restored that way.
         assert!(campaigns(&start(membership(1, &[(1, PRESENT, true)]), None)).await);
     }
 
     #[tokio::test]
-    async fn a_first_campaign_that_gives_no_leader_is_repeated_a_few_times() {
+    async fn a_first_campaign_that_elects_no_leader_is_repeated_a_few_times() {
         let fixture = start(membership(1, &[(1, PRESENT, true)]), None);
         for _ in 0..ROUNDS {
             tokio::task::yield_now().await;
@@ -318,20 +318,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wiped_founder_campaigns_when_its_own_log_says_that_it_votes_and_not_before() {
+    async fn a_wiped_first_node_campaigns_only_once_its_own_log_lists_it_as_a_voter() {
         let alone = membership(0, &[(1, FORMER, true)]);
         let learner = membership(90, &[(1, PRESENT, false), (2, OTHER, true)]);
         let voter = membership(95, &[(1, PRESENT, true), (2, OTHER, true)]);
-        // It was killed while it caught up. What the others say about it changes nothing.
-        for known in [&learner, &voter] {
-            let fixture = start(alone.clone(), answer(known.clone()));
+        // The node was killed while catching up. The membership that its peer reports makes no difference.
+        for reported in [&learner, &voter] {
+            let fixture = start(alone.clone(), answer(reported.clone()));
             assert!(!campaigns(&fixture).await, "its log ends when it was the only node");
             lock(&fixture).own_membership = learner.clone();
             assert!(!campaigns(&fixture).await);
             lock(&fixture).own_membership = voter.clone();
-            assert!(campaigns(&fixture).await, "nobody has to help");
+            assert!(campaigns(&fixture).await, "no operator action is needed");
         }
-        // Nobody answers.
+        // No peer responds.
         assert!(!campaigns(&start(alone, None)).await);
     }
 }

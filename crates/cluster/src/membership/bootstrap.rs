@@ -1,6 +1,6 @@
-//! Forms a cluster: the configured node with the lowest id initialises it, once.
+//! Bootstraps a cluster: the configured node with the lowest id initialises it, exactly once.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use model::name::NodeId;
 use uuid::Uuid;
@@ -9,16 +9,29 @@ use crate::{background::blocking, context::NodeContext, disk::last_members, peer
 
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Initialises the cluster if that is for this node to do.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "failed to write `{}`: {source}; a new cluster is only formed if its members can be stored outside the data \
+     directory, in case the disk is replaced; {}; if this node was in a cluster before, list the other nodes under \
+     `peers`",
+    last_members::path(.data_dir).display(),
+    last_members::remedy(.data_dir)
+)]
+struct MembersFileError {
+    data_dir: PathBuf,
+    source: io::Error,
+}
+
+/// Initialises the cluster if this node has the lowest id.
 ///
-/// Every other node must answer that it belongs to no cluster. A node that does not answer might know of a cluster that
-/// this node was part of before its disk was wiped, and a second cluster beside the first must never exist. The members
-/// are registered with the storages that they name.
+/// Every other node must first confirm that it belongs to no cluster. An unreachable node might know of a cluster that
+/// this node belonged to before its disk was wiped, and a second cluster must never be formed. Each member is
+/// registered with the storage that it reports.
 pub(crate) async fn run(context: Arc<NodeContext>) {
     let storage = context.admission.storage();
     let node = context.node();
-    let known = || context.settings.peers.keys().copied().chain(context.peers.members());
-    if known().min() != Some(node) {
+    let known_nodes = || context.settings.peers.keys().copied().chain(context.peers.members());
+    if known_nodes().min() != Some(node) {
         return;
     }
     let mut logged = false;
@@ -31,15 +44,15 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         let mut storages: BTreeMap<NodeId, Uuid> =
             infos.iter().map(|info| (info.node, info.storage)).collect();
         storages.insert(node, storage);
-        match known().find(|node| !storages.contains_key(node)) {
+        match known_nodes().find(|node| !storages.contains_key(node)) {
             None => {
-                if let Err(reason) = write_last_members(&context).await {
-                    return context.fatal.raise(reason);
+                if let Err(error) = write_last_members(&context).await {
+                    return context.fatal.raise(error.to_string());
                 }
                 match initialise(&context, &storages).await {
                     Ok(()) => return,
                     Err(error) => {
-                        context.fatal.raise(format!("the cluster cannot be initialised: {error}"));
+                        context.fatal.raise(format!("failed to initialise the cluster: {error}"));
                     }
                 }
             }
@@ -47,8 +60,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
                 tracing::info!(
                     %node,
                     members = %last_members::path(&context.settings.data).display(),
-                    "waiting for every node that is configured, or was a member when the file with the members was \
-                     written, before a cluster is formed",
+                    "waiting for all nodes in the configuration and the members file before forming a cluster",
                 );
                 logged = true;
             }
@@ -61,23 +73,15 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
     }
 }
 
-/// A node without others to ask forms a cluster only if it can write down its members for the next start. Otherwise a
-/// replaced disk looks like a first start, and there would be an empty cluster beside the one that has grown meanwhile.
-async fn write_last_members(context: &NodeContext) -> Result<(), String> {
+/// A node without peers forms a cluster only if it can record its members for the next start. Otherwise a replaced disk
+/// would look like a first start, and the node would form an empty cluster next to the one that has grown since.
+async fn write_last_members(context: &NodeContext) -> Result<(), MembersFileError> {
     if !context.peers.all().is_empty() {
         return Ok(());
     }
     let (data, members) = (context.settings.data.clone(), context.settings.peers.clone());
     let written = blocking(move || last_members::write(&data, &members)).await;
-    written.map_err(|error| {
-        format!(
-            "a cluster is formed only where its members can be kept outside the data folder, for the day when its disk \
-             is replaced, and `{}` cannot be written: {error}; {}; if this node was in a cluster before, name its other \
-             nodes under `peers`",
-            last_members::path(&context.settings.data).display(),
-            last_members::remedy(&context.settings.data),
-        )
-    })
+    written.map_err(|source| MembersFileError { data_dir: context.settings.data.clone(), source })
 }
 
 async fn initialise(

@@ -1,8 +1,8 @@
-//! Changes of the membership, made by the leader. Admitted nodes become learners, and vote when they have caught up;
-//! removed nodes are taken out; a node with another storage is taken out and in again.
+//! Membership changes, which the leader makes. Admitted nodes are added as learners and promoted once they have caught
+//! up. Removed nodes are dropped. A node whose storage has changed is removed and added again.
 //!
-//! What to do is derived from the state and the membership each time. If a leader is lost half way, the next one
-//! finishes its work.
+//! The next step is always derived from the state and the current membership, so if a leader fails during a change, the
+//! next leader completes it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -23,13 +23,13 @@ use crate::{
 /// A learner may vote when it lags by at most this many entries.
 const CAUGHT_UP_ENTRIES: u64 = 256;
 const FINISH_EVERY: Duration = Duration::from_millis(500);
-/// Longest time for another voter to take over from a leader that is to be removed.
+/// How long a leader that is being removed waits for another voter to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 type ChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-/// While this node leads, makes the changes that are pending: those that another leader has begun, and the removal and
-/// promotion of members. Runs until the node stops.
+/// While this node is the leader, makes pending changes: it completes those that a previous leader started, and removes
+/// and promotes members. Runs until the node stops.
 pub(crate) async fn run(context: Arc<NodeContext>) {
     let mut logged = None;
     loop {
@@ -40,7 +40,7 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         if let Err(OperationError::Refused(reason)) = make_pending_changes(&context).await
             && logged.as_ref() != Some(&reason)
         {
-            tracing::warn!(reason, "a change of the membership is owed, and waits");
+            tracing::warn!(reason, "a pending membership change is blocked");
             logged = Some(reason);
         }
     }
@@ -70,10 +70,11 @@ async fn make_pending_changes(context: &NodeContext) -> Result<(), OperationErro
     Ok(())
 }
 
-/// Brings `node` with `storage` one step closer to voting. The node calls again until it votes.
+/// Performs the next step towards making `node` a voter with `storage`. The node repeats the request until it is a
+/// voter.
 pub(crate) async fn rejoin(context: &NodeContext, node: NodeId, storage: Uuid) -> RejoinResult {
     let Ok(_guard) = context.membership_change.try_lock() else {
-        return RejoinResult::Refused("another change of the membership is under way".into());
+        return RejoinResult::Refused("another membership change is in progress".into());
     };
     match tokio::time::timeout(context.settings.timeout, rejoin_step(context, node, storage)).await {
         Ok(Ok(result)) => result,
@@ -81,7 +82,7 @@ pub(crate) async fn rejoin(context: &NodeContext, node: NodeId, storage: Uuid) -
             Some(forward) => RejoinResult::NotLeader(forward.leader_id.map(NodeId)),
             None => RejoinResult::Refused(error.to_string()),
         },
-        Err(_) => RejoinResult::Refused("the change of the membership was not committed in time".into()),
+        Err(_) => RejoinResult::Refused("the membership change was not committed in time".into()),
     }
 }
 
@@ -99,38 +100,38 @@ async fn rejoin_step(
         return Ok(RejoinResult::Refused(format!("`{node}` was removed: {}", removal.reason)));
     }
     let membership = metrics.membership_config.membership();
-    let known = membership.get_node(&node.0);
+    let existing = membership.get_node(&node.0);
     let admitted = state.admission_of(node).map(|admission| &admission.peer_address);
     let configured = context.settings.peers.get(&node);
-    let address = configured.or(admitted).or_else(|| known.map(|member| &member.address));
+    let address = configured.or(admitted).or_else(|| existing.map(|member| &member.address));
     let Some(address) = address else {
-        return Ok(RejoinResult::Refused(format!("`{node}` was never let in")));
+        return Ok(RejoinResult::Refused(format!("`{node}` was never admitted")));
     };
     let member = Member::new(address.as_str(), storage);
     finish_joint(context, &metrics).await?;
-    let votes = membership.voter_ids().any(|id| id == node.0);
-    match known {
-        Some(known) if known.storage == storage && votes => return Ok(RejoinResult::Voter),
-        Some(known) if known.storage == storage => {
+    let is_voter = membership.voter_ids().any(|id| id == node.0);
+    match existing {
+        Some(existing) if existing.storage == storage && is_voter => return Ok(RejoinResult::Voter),
+        Some(existing) if existing.storage == storage => {
             if state.admission_of(node).is_some_and(|admission| admission.learner) {
                 let lag = lag(node, &metrics).unwrap_or_default();
                 return Ok(RejoinResult::Learner { lag, stays: true });
             }
             return promote_caught_up(context, node, &metrics).await;
         }
-        Some(_) if votes => {
+        Some(_) if is_voter => {
             if let Some(reason) = blocks_change_without(context, node, &metrics) {
                 return Ok(RejoinResult::Refused(reason));
             }
-            tracing::warn!(%node, "its storage is another one: it is taken out, and in again as a learner");
+            tracing::warn!(%node, "the node's storage has changed; removing it and adding it again as a learner");
             change(context, ChangeMembers::RemoveVoters([node.0].into())).await?;
         }
         Some(_) => change(context, ChangeMembers::RemoveNodes([node.0].into())).await?,
         None => {}
     }
-    // Not in the same change: Raft forgets the progress of the old storage only when the node is gone.
+    // This must be a separate change: Raft forgets the old storage's progress only once the node is removed.
     change(context, ChangeMembers::AddNodes([(node.0, member)].into())).await?;
-    tracing::info!(%node, "taken in as a learner");
+    tracing::info!(%node, "added the node as a learner");
     Ok(RejoinResult::Learner { lag: metrics.last_log_index.unwrap_or_default(), stays: false })
 }
 
@@ -148,7 +149,7 @@ async fn promote_caught_up(
         }
     };
     change(context, ChangeMembers::AddVoterIds([node.0].into())).await?;
-    tracing::info!(%node, lag, "has caught up and votes");
+    tracing::info!(%node, lag, "the learner has caught up and was promoted to voter");
     Ok(RejoinResult::Voter)
 }
 
@@ -161,30 +162,30 @@ pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), O
         return Ok(());
     }
     if membership.get_node(&node.0).is_none() {
-        return Err(refused(format!("`{node}` is no member yet: start it, and it comes in by itself")));
+        return Err(refused(format!("`{node}` is not a member yet: start it, and it joins automatically")));
     }
     if !is_reachable(context, node, &metrics) {
         return Err(refused(format!(
-            "`{node}` does not answer: a voter that is away makes a majority harder"
+            "`{node}` does not respond: an unreachable voter makes it harder to reach a majority"
         )));
     }
     match within_timeout(context, promote_caught_up(context, node, &metrics)).await? {
         RejoinResult::Voter => Ok(()),
-        RejoinResult::Learner { lag, .. } => {
-            Err(refused(format!("`{node}` lacks {lag} entries; it votes by itself when it has caught up")))
-        }
+        RejoinResult::Learner { lag, .. } => Err(refused(format!(
+            "`{node}` is {lag} entries behind; it is promoted automatically once it has caught up"
+        ))),
         RejoinResult::NotLeader(leader) => Err(OperationError::NotLeader(leader)),
         RejoinResult::Refused(reason) => Err(refused(reason)),
     }
 }
 
-/// Whether `node` could be removed now.
+/// Checks that `node` can be removed now.
 pub(crate) fn check_removal(context: &NodeContext, node: NodeId) -> Result<(), OperationError> {
     let metrics = leader_metrics(context)?;
     blocks_removal(context, node, &metrics).map_or(Ok(()), |reason| Err(refused(reason)))
 }
 
-/// Takes `node` out of the membership. If it leads it transfers leadership, and the next leader removes it.
+/// Removes `node` from the membership. If `node` is the leader, it transfers leadership and the next leader removes it.
 pub(crate) async fn remove(context: &NodeContext, node: NodeId) -> Result<(), OperationError> {
     let _guard = context.membership_change.lock().await;
     let metrics = leader_metrics(context)?;
@@ -210,11 +211,11 @@ pub(crate) async fn remove(context: &NodeContext, node: NodeId) -> Result<(), Op
         change(context, removal).await
     })
     .await?;
-    tracing::warn!(%node, "taken out of the membership");
+    tracing::warn!(%node, "removed the node from the membership");
     Ok(())
 }
 
-/// Finishes a change that a lost leader has left half way.
+/// Leaves a joint configuration that a previous leader left unfinished.
 async fn finish_joint(context: &NodeContext, metrics: &RaftMetrics<TypeConfig>) -> Result<(), ChangeError> {
     if metrics.membership_config.membership().get_joint_config().len() > 1 {
         change(context, ChangeMembers::AddVoterIds([].into())).await?;
@@ -222,8 +223,8 @@ async fn finish_joint(context: &NodeContext, metrics: &RaftMetrics<TypeConfig>) 
     Ok(())
 }
 
-/// Why the vote of `node` cannot be given up now. A change that cannot be committed would stop the cluster, so a
-/// majority must be reachable without it.
+/// Returns the reason why `node` cannot be dropped as a voter now, if any. A change that cannot be committed would
+/// stall the cluster, so a majority must be reachable without `node`.
 fn blocks_change_without(
     context: &NodeContext,
     node: NodeId,
@@ -232,38 +233,39 @@ fn blocks_change_without(
     let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().map(NodeId).collect();
     let others = voters.iter().filter(|id| **id != node && is_reachable(context, **id, metrics)).count();
     let needed = voters.len() / 2 + 1;
-    (others < needed)
-        .then(|| format!("{others} other voters are heard, and {needed} are needed to change the membership"))
+    (others < needed).then(|| {
+        format!("{others} other voters are reachable, but {needed} are needed to change the membership")
+    })
 }
 
-/// Why `node` cannot be removed now. The remaining voters need a reachable majority to go on, and the present ones to
-/// commit the change.
+/// Returns the reason why `node` cannot be removed now, if any. A majority of the remaining voters must be reachable
+/// for the cluster to continue, and a majority of the current voters to commit the change.
 fn blocks_removal(context: &NodeContext, node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Option<String> {
     let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().map(NodeId).collect();
     let reachable =
         |ids: &BTreeSet<NodeId>| ids.iter().filter(|id| is_reachable(context, **id, metrics)).count();
     let remaining: BTreeSet<NodeId> = voters.iter().copied().filter(|id| *id != node).collect();
     if remaining.is_empty() {
-        return Some(format!("`{node}` is the last voter: the cluster would be gone"));
+        return Some(format!("`{node}` is the last voter: removing it would destroy the cluster"));
     }
-    let (there, needed) = (reachable(&remaining), remaining.len() / 2 + 1);
-    if there < needed {
+    let (responding, needed) = (reachable(&remaining), remaining.len() / 2 + 1);
+    if responding < needed {
         return Some(format!(
-            "without `{node}` there are {} voters, of which {there} answer, and {needed} must: first bring back one that \
-             does not answer, or remove it if its machine is lost for good",
+            "without `{node}` there are {} voters, of which {responding} respond, but {needed} are needed: first bring an \
+             unreachable voter back, or remove it if its host is permanently lost",
             remaining.len()
         ));
     }
-    let (there, needed) = (reachable(&voters), voters.len() / 2 + 1);
-    (there < needed)
-        .then(|| format!("{there} of {} voters answer, and {needed} must agree to a change", voters.len()))
+    let (responding, needed) = (reachable(&voters), voters.len() / 2 + 1);
+    (responding < needed)
+        .then(|| format!("{responding} of {} voters respond, but a change needs {needed}", voters.len()))
 }
 
 fn is_reachable(context: &NodeContext, node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> bool {
     node.0 == metrics.id || context.peer_statuses(metrics).get(&node).is_some_and(|peer| peer.reachable)
 }
 
-/// Fails unless this node leads.
+/// Returns the Raft metrics, or an error if this node is not the leader.
 fn leader_metrics(context: &NodeContext) -> Result<RaftMetrics<TypeConfig>, OperationError> {
     let metrics = context.metrics();
     if metrics.state == ServerState::Leader {
@@ -283,7 +285,7 @@ async fn within_timeout<T>(
             Some(forward) => OperationError::NotLeader(forward.leader_id.map(NodeId)),
             None => refused(error.to_string()),
         }),
-        Err(_) => Err(refused("the change of the membership was not committed in time".into())),
+        Err(_) => Err(refused("the membership change was not committed in time".into())),
     }
 }
 
@@ -291,9 +293,10 @@ async fn change(context: &NodeContext, change: ChangeMembers<u64, Member>) -> Re
     context.raft.change_membership(change, false).await.map(drop)
 }
 
-/// How many entries `node` lacks, if the leader knows.
+/// Returns how many entries `node` is behind, if the leader knows.
 fn lag(node: NodeId, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
-    let matched = metrics.replication.as_ref().and_then(|known| known.get(&node.0).copied().flatten())?;
+    let matched =
+        metrics.replication.as_ref().and_then(|progress| progress.get(&node.0).copied().flatten())?;
     Some(metrics.last_log_index.map_or(0, |last| last.saturating_sub(matched.index)))
 }
 

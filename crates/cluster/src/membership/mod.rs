@@ -1,5 +1,4 @@
-//! Who takes part: forming a cluster, admitting this node after a start, changing the membership, and what operators
-//! ask for.
+//! Cluster membership: bootstrapping, admission of this node at startup, membership changes, and operator requests.
 
 mod admission_task;
 pub(crate) mod bootstrap;

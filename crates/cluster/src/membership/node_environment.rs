@@ -12,7 +12,7 @@ use crate::{
     peer::{MembershipView, PeerInfo, RejoinResult, ask_until},
 };
 
-/// Longest time for the leader to make one change of the membership.
+/// Timeout for the leader to make one membership change.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct NodeEnvironment(pub(crate) Arc<NodeContext>);
@@ -30,7 +30,7 @@ impl AdmissionEnvironment for NodeEnvironment {
     }
 
     async fn campaign(&self) {
-        // If Raft has ended, another task notices.
+        // If Raft has stopped, another task reports it.
         drop(self.0.raft.trigger().elect(true).await);
     }
 
@@ -47,7 +47,9 @@ impl AdmissionEnvironment for NodeEnvironment {
             match self.0.peers.rejoin(peer, self.0.node(), storage, REJOIN_TIMEOUT).await {
                 Ok(RejoinResult::NotLeader(_)) => {}
                 Ok(result) => return Some(result),
-                Err(error) => tracing::debug!(error = &error as &dyn std::error::Error, %peer, "not asked"),
+                Err(error) => {
+                    tracing::debug!(error = &error as &dyn std::error::Error, %peer, "rejoin request failed")
+                }
             }
         }
         None

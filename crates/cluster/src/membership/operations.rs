@@ -1,4 +1,5 @@
-//! Operator requests: transfer leadership, and rejoin, promote or remove a node. Each runs on the node it concerns.
+//! Operator requests: transfer leadership, and rejoin, promote or remove a node. Each is routed to the node that must
+//! perform it.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::{
     raft::TypeConfig,
 };
 
-/// Longest time for a change of the membership, including a change of the leader.
+/// Timeout for a membership change, including a change of leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A new leader has heard from all reachable nodes after this time.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
@@ -29,25 +30,25 @@ impl From<OperationError> for NodeOperationError {
     }
 }
 
-/// Asks the leader to transfer leadership to `to`, and waits until that node leads.
+/// Asks the leader to transfer leadership to `to`, and waits until `to` is the leader.
 pub(crate) async fn transfer_leadership(context: &NodeContext, to: NodeId) -> Result<(), NodeOperationError> {
     let leader = context.metrics().current_leader.map(NodeId).ok_or(NodeOperationError::NoLeader)?;
     if leader == to {
         return Ok(());
     }
     ask(context, leader, NodeRequest::TransferLeadership(to)).await??;
-    let leads = |metrics: &RaftMetrics<TypeConfig>| metrics.current_leader == Some(to.0);
-    let waited = context.raft.wait(Some(context.settings.timeout)).metrics(leads, "the new leader").await;
-    let late = || format!("`{to}` was asked and does not lead yet");
-    waited.map(drop).map_err(|_| NodeOperationError::Refused(late()))
+    let is_leader = |metrics: &RaftMetrics<TypeConfig>| metrics.current_leader == Some(to.0);
+    let waited = context.raft.wait(Some(context.settings.timeout)).metrics(is_leader, "the new leader").await;
+    let timed_out = || format!("the transfer was requested, but `{to}` is not the leader yet");
+    waited.map(drop).map_err(|_| NodeOperationError::Refused(timed_out()))
 }
 
-/// Lets `node` rejoin, which does not vote and waits for an operator to permit it.
+/// Permits `node`, which is excluded and waiting for an operator, to rejoin.
 pub(crate) async fn permit_rejoin(context: &NodeContext, node: NodeId) -> Result<(), NodeOperationError> {
     Ok(ask(context, node, NodeRequest::PermitRejoin).await??)
 }
 
-/// Makes a learner a voter, and waits for a short time until it has caught up.
+/// Promotes a learner to voter, waiting briefly for it to catch up.
 pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), NodeOperationError> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
@@ -55,40 +56,42 @@ pub(crate) async fn promote(context: &NodeContext, node: NodeId) -> Result<(), N
             Err(NodeOperationError::Refused(_)) if Instant::now() < deadline => {
                 tokio::time::sleep(RETRY_AFTER).await;
             }
-            done => return done,
+            result => return result,
         }
     }
 }
 
-/// Sends a request to the leader, and to the next one if that is lost or replaced meanwhile.
+/// Sends a request to the leader, and retries with the next leader if that one fails or is replaced.
 pub(crate) async fn ask_leader(
     context: &NodeContext,
     request: MembershipRequest,
 ) -> Result<(), NodeOperationError> {
-    let begun = Instant::now();
-    let deadline = begun + CHANGE_TIMEOUT;
+    let started = Instant::now();
+    let deadline = started + CHANGE_TIMEOUT;
     let is_removal = match request {
         MembershipRequest::CheckRemoval(_) | MembershipRequest::Remove(_) => true,
         MembershipRequest::Promote(_) => false,
     };
-    let mut last = NodeOperationError::NoLeader;
+    let mut last_error = NodeOperationError::NoLeader;
     while Instant::now() < deadline {
         if let Some(leader) = context.metrics().current_leader.map(NodeId) {
             match ask(context, leader, NodeRequest::Membership(request)).await {
                 Ok(Ok(())) => return Ok(()),
-                // A new leader has not heard from everyone yet.
-                Ok(Err(OperationError::Refused(reason))) if is_removal && begun.elapsed() < HEARD_WITHIN => {
-                    last = NodeOperationError::Refused(reason);
+                // A new leader may not have heard from all peers yet.
+                Ok(Err(OperationError::Refused(reason)))
+                    if is_removal && started.elapsed() < HEARD_WITHIN =>
+                {
+                    last_error = NodeOperationError::Refused(reason);
                 }
                 Ok(Err(OperationError::Refused(reason))) => return Err(NodeOperationError::Refused(reason)),
-                Ok(Err(OperationError::NotLeader(_))) => last = NodeOperationError::NoLeader,
-                // It may have done it or not; the next leader sees which.
-                Err(unreachable) => last = unreachable,
+                Ok(Err(OperationError::NotLeader(_))) => last_error = NodeOperationError::NoLeader,
+                // The request may or may not have been executed; the next leader can tell.
+                Err(unreachable) => last_error = unreachable,
             }
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }
-    Err(last)
+    Err(last_error)
 }
 
 async fn ask(
@@ -106,13 +109,11 @@ async fn ask(
         .map_err(|_| NodeOperationError::Unreachable(node))
 }
 
-/// Carries out a request on this node.
+/// Executes a request on this node.
 pub(crate) async fn carry_out(context: &NodeContext, request: NodeRequest) -> Result<(), OperationError> {
     match request {
-        NodeRequest::TransferLeadership(to) => {
-            transfer_from_here(context, to).await.map_err(OperationError::Refused)
-        }
-        NodeRequest::PermitRejoin => permit_rejoin_here(context).map_err(OperationError::Refused),
+        NodeRequest::TransferLeadership(to) => transfer_from_here(context, to).await,
+        NodeRequest::PermitRejoin => permit_rejoin_here(context),
         NodeRequest::Membership(MembershipRequest::Promote(node)) => changes::promote(context, node).await,
         NodeRequest::Membership(MembershipRequest::CheckRemoval(node)) => {
             changes::check_removal(context, node)
@@ -121,27 +122,28 @@ pub(crate) async fn carry_out(context: &NodeContext, request: NodeRequest) -> Re
     }
 }
 
-async fn transfer_from_here(context: &NodeContext, to: NodeId) -> Result<(), String> {
+async fn transfer_from_here(context: &NodeContext, to: NodeId) -> Result<(), OperationError> {
     let metrics = context.metrics();
     if metrics.state != ServerState::Leader {
-        return Err(format!("`{}` does not lead any more", context.node()));
+        return Err(OperationError::Refused(format!("`{}` is no longer the leader", context.node())));
     }
     if !metrics.membership_config.voter_ids().any(|id| id == to.0) {
-        return Err(format!("`{to}` is no voter"));
+        return Err(OperationError::Refused(format!("`{to}` is not a voter")));
     }
-    let stopping = |_| format!("`{}` is stopping", context.node());
+    let stopping = |_| OperationError::Refused(format!("`{}` is stopping", context.node()));
     context.raft.trigger().transfer_leader(to.0).await.map_err(stopping)
 }
 
-fn permit_rejoin_here(context: &NodeContext) -> Result<(), String> {
+fn permit_rejoin_here(context: &NodeContext) -> Result<(), OperationError> {
+    let node = context.node();
     match context.admission.status() {
         Admission::Excluded(_) => {
             context.admission.permit_rejoin();
             Ok(())
         }
-        Admission::Admitted => Err(format!("`{}` takes part already", context.node())),
+        Admission::Admitted => Err(OperationError::Refused(format!("`{node}` is already admitted"))),
         Admission::Asking => {
-            Err(format!("`{}` still asks the other nodes whether it may take part", context.node()))
+            Err(OperationError::Refused(format!("`{node}` is still waiting for its peers to admit it")))
         }
     }
 }

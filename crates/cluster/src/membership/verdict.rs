@@ -1,4 +1,4 @@
-//! Decides from the peers' answers whether this node may take part.
+//! Decides from the peers' responses whether this node may participate.
 
 use model::{
     mutations::{Mutation, is_mutated},
@@ -13,7 +13,7 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Too few nodes have answered.
+    /// Too few nodes have responded.
     Wait,
     /// There is no cluster yet.
     NoCluster,
@@ -21,23 +21,23 @@ pub(super) enum Verdict {
     Exclude(ExclusionReason),
 }
 
-/// What a node knows about itself.
+/// The facts about this node that the decision depends on.
 pub(super) struct LocalNode {
     pub(super) node: NodeId,
     pub(super) storage: Uuid,
-    /// `None` once the storage was found to have everything that it acknowledged.
+    /// `None` once the storage is known to contain everything that it acknowledged.
     pub(super) position: Option<LogPosition>,
     pub(super) marked: Option<AckedPosition>,
 }
 
 impl LocalNode {
-    /// `own` is the newest membership in this node's log. `members` are the other members; before there is a cluster,
-    /// the other nodes of the settings.
+    /// `own` is the latest membership in this node's log. `members` lists the other members, or the other configured
+    /// nodes if there is no cluster yet.
     pub(super) fn judge(&self, own: &MembershipView, infos: &[PeerInfo], members: &[NodeId]) -> Verdict {
         let is_lost =
             |acked: &AckedPosition| self.position.is_some_and(|position| acked.is_lost_at(position));
-        let known = infos.iter().filter_map(|info| info.acked.get(&self.storage));
-        if known.chain(&self.marked).any(is_lost) {
+        let reported = infos.iter().filter_map(|info| info.acked.get(&self.storage));
+        if reported.chain(&self.marked).any(is_lost) {
             return Verdict::Exclude(ExclusionReason::LostEntries);
         }
         let memberships = infos.iter().map(|info| &info.membership).chain([own]);
@@ -56,16 +56,16 @@ impl LocalNode {
         }
     }
 
-    /// Whether this node and those that answered are a majority. That is enough: the nodes tell each other once a
-    /// second what every storage has acknowledged, so each knows all but the last second of it.
+    /// Returns whether this node and the responding peers form a majority. A majority is enough, because nodes exchange
+    /// the acknowledged positions of all storages once a second, so each node's knowledge is at most a second old.
     fn is_majority(&self, newest: &MembershipView, infos: &[PeerInfo], members: &[NodeId]) -> bool {
         let voters = newest.members.iter().filter(|(_, member)| member.voter).map(|(node, _)| *node);
         let others: Vec<NodeId> = match newest.log_id {
             Some(_) => voters.filter(|node| *node != self.node).collect(),
             None => members.to_vec(),
         };
-        let answered = infos.iter().filter(|info| others.contains(&info.node)).count();
-        answered >= others.len().div_ceil(2)
+        let responded = infos.iter().filter(|info| others.contains(&info.node)).count();
+        responded >= others.len().div_ceil(2)
     }
 }
 
@@ -84,7 +84,7 @@ mod tests {
         MembershipView { log_id: Some((1, index)), members: me.into_iter().chain([other]).collect() }
     }
 
-    fn answer(membership: MembershipView, acked: Option<AckedPosition>) -> PeerInfo {
+    fn response(membership: MembershipView, acked: Option<AckedPosition>) -> PeerInfo {
         PeerInfo {
             acked: acked.map(|acked| (MINE, acked)).into_iter().collect(),
             ..PeerInfo::of(NodeId(2), Uuid::from_u128(2), membership)
@@ -98,11 +98,11 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_too_few_others_know_waits() {
+    fn a_node_waits_until_a_majority_responds() {
         assert_eq!(judge(&membership(1, Some(MINE)), &[]), Verdict::Wait);
         assert_eq!(judge(&MembershipView::default(), &[]), Verdict::Wait);
         assert_eq!(
-            judge(&MembershipView::default(), &[answer(MembershipView::default(), None)]),
+            judge(&MembershipView::default(), &[response(MembershipView::default(), None)]),
             Verdict::NoCluster
         );
     }
@@ -110,19 +110,19 @@ mod tests {
     #[test]
     fn a_known_storage_that_lost_nothing_is_admitted() {
         let acked = AckedPosition { node: 1, term: 3, last: Some((3, 40)) };
-        let answers = [answer(membership(1, Some(MINE)), Some(acked))];
-        assert_eq!(judge(&membership(1, Some(MINE)), &answers), Verdict::Admit);
+        let responses = [response(membership(1, Some(MINE)), Some(acked))];
+        assert_eq!(judge(&membership(1, Some(MINE)), &responses), Verdict::Admit);
     }
 
     #[test]
-    fn a_storage_that_went_back_is_excluded() {
+    fn a_rolled_back_storage_is_excluded() {
         for acked in [
             AckedPosition { node: 1, term: 4, last: None },
             AckedPosition { node: 1, term: 3, last: Some((3, 41)) },
         ] {
-            let answers = [answer(membership(1, Some(MINE)), Some(acked))];
+            let responses = [response(membership(1, Some(MINE)), Some(acked))];
             assert_eq!(
-                judge(&membership(1, Some(MINE)), &answers),
+                judge(&membership(1, Some(MINE)), &responses),
                 Verdict::Exclude(ExclusionReason::LostEntries)
             );
         }
@@ -131,14 +131,18 @@ mod tests {
     #[test]
     fn the_newest_membership_decides_about_the_storage() {
         let excluded = Verdict::Exclude(ExclusionReason::OtherStorage);
-        assert_eq!(judge(&MembershipView::default(), &[answer(membership(5, Some(FORMER)), None)]), excluded);
         assert_eq!(
-            judge(&membership(9, Some(MINE)), &[answer(membership(5, Some(FORMER)), None)]),
+            judge(&MembershipView::default(), &[response(membership(5, Some(FORMER)), None)]),
+            excluded
+        );
+        assert_eq!(
+            judge(&membership(9, Some(MINE)), &[response(membership(5, Some(FORMER)), None)]),
             Verdict::Admit
         );
-        let answers = [answer(membership(5, Some(FORMER)), None), answer(membership(6, Some(MINE)), None)];
-        assert_eq!(judge(&MembershipView::default(), &answers), Verdict::Admit);
+        let responses =
+            [response(membership(5, Some(FORMER)), None), response(membership(6, Some(MINE)), None)];
+        assert_eq!(judge(&MembershipView::default(), &responses), Verdict::Admit);
         let removed = Verdict::Exclude(ExclusionReason::NoMember);
-        assert_eq!(judge(&membership(1, Some(MINE)), &[answer(membership(5, None), None)]), removed);
+        assert_eq!(judge(&membership(1, Some(MINE)), &[response(membership(5, None), None)]), removed);
     }
 }

@@ -34,15 +34,14 @@ use crate::{
     sync::lock,
 };
 
-/// Longest time for a stopped node to close its files, and how often that is checked.
+/// How long to wait for a stopped node to close its files, and how often to check.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_POLL: Duration = Duration::from_millis(5);
 
-/// Longest time for another node to take over from a leader that stops.
+/// How long a stopping leader waits for another node to take over.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a command that needs a higher feature level waits for it. Nodes ask each other once a second what they
-/// know.
+/// How long a command waits for the feature level that it needs. Nodes poll each other's levels once a second.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running node. Clones are handles to the same node.
@@ -65,15 +64,15 @@ pub(super) struct BackgroundTasks {
 }
 
 impl Cluster {
-    /// Starts a node from its data folder and serves the peer port. Returns before there is a leader: proposals and
-    /// reads wait for one.
+    /// Starts a node from its data directory and serves the peer port. Returns before a leader is elected; proposals
+    /// and reads wait for one.
     ///
-    /// The certificate of the node is issued under the first root key; certificates under any of them are accepted. The
-    /// node stops when `shutdown` is cancelled; [`Cluster::stop`] waits for that.
+    /// The node's certificate is issued under the first root key, and peer certificates under any of the keys are
+    /// accepted. The node stops when `shutdown` is cancelled; [`Cluster::stop`] waits until it has stopped.
     ///
     /// # Errors
     /// The settings are invalid, or the stored data cannot be used and could not be repaired.
-    // Boxed, so that it is compiled here, and not in every program and test that starts a node.
+    // Boxed so that the future is compiled here, and not in every binary and test that starts a node.
     pub fn start<'keys>(
         settings: Settings,
         peer_listener: TcpListener,
@@ -86,11 +85,11 @@ impl Cluster {
         })
     }
 
-    /// Commits a command and returns its outcome. Any node takes it; the leader stamps and commits it. Afterwards
-    /// [`Cluster::local`] has its effects, unless this node was cut off meanwhile.
+    /// Commits a command and returns its outcome. Any node accepts the command; the leader timestamps and commits it.
+    /// Afterwards [`Cluster::local`] reflects the command, unless this node was partitioned in the meantime.
     ///
     /// # Errors
-    /// After all errors but [`ProposeError::Unknown`] the command was not committed.
+    /// With any error except [`ProposeError::Unknown`], the command was not committed.
     pub async fn propose(&self, actor: String, command: Command) -> Result<Outcome, ProposeError> {
         let timeout = self.context().settings.timeout;
         let deadline = Instant::now() + timeout;
@@ -100,8 +99,9 @@ impl Cluster {
         Ok(outcome)
     }
 
-    /// A node stops when it meets a command that its program does not know, so a command may be proposed only when all
-    /// nodes know it. If they do, the level was just raised or will be soon.
+    /// Waits for the cluster to reach the feature level `needed`. A node stops when it reads a command that it does not
+    /// support, so a command may be proposed only when all nodes support it. If they do, the level has just been raised
+    /// or will be soon.
     async fn wait_for_level(&self, needed: Level, deadline: Instant) -> Result<(), ProposeError> {
         let view = &self.context().view;
         let is_reached = || view.state().level() >= needed;
@@ -114,14 +114,14 @@ impl Cluster {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ProposeError::Stopped),
             Err(_) => Err(ProposeError::Unsupported(format!(
-                "it needs feature level {needed}, and the cluster is at {}: `revolve cluster status` says which nodes run an \
-                 older program",
+                "it needs feature level {needed}, and the cluster is at {}: `revolve cluster status` shows which nodes run \
+                 an older version",
                 view.state().level()
             ))),
         }
     }
 
-    /// A linearizable read: the state with everything that was committed on any node when this was called.
+    /// Performs a linearizable read: the returned state includes everything that was committed before this call.
     ///
     /// # Errors
     /// No leader confirmed in time, or the node is stopping.
@@ -129,58 +129,58 @@ impl Cluster {
         self.0.reader.read(self.context().settings.timeout).await
     }
 
-    /// What this node has applied so far. It may lag behind the cluster.
+    /// Returns the state that this node has applied so far. It may lag behind the cluster.
     #[must_use]
     pub fn local(&self) -> Arc<State> {
         self.context().view.state()
     }
 
-    /// Changes whenever an entry was applied, or the leader or the term has changed.
+    /// Returns a receiver that is notified when an entry is applied or the leader or term changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Progress> {
         self.context().view.progress().subscribe()
     }
 
-    /// The time that this node trusts: its wall clock, unless that has jumped or the majority of the nodes has another
-    /// time.
+    /// Returns this node's trusted time: its wall clock, unless that has jumped or differs from the majority of nodes.
     #[must_use]
     pub fn now(&self) -> Time {
         self.context().clock.now()
     }
 
-    /// What this node knows about itself and its cluster.
+    /// Returns this node's view of itself and its cluster.
     #[must_use]
     pub fn status(&self) -> Status {
         Status::of(self.context())
     }
 
-    /// Entries of the ledger above `after`, in order, about `bytes` bytes of them. There are gaps where no node has the entries.
+    /// Returns about `bytes` bytes of ledger entries after sequence number `after`, in order. The result has gaps where
+    /// no node has the entries.
     pub async fn ledger(&self, after: u64, bytes: usize) -> io::Result<Vec<LedgerEntry>> {
         let ledger = Arc::clone(&self.context().ledger);
         blocking(move || ledger.read(after, bytes)).await
     }
 
-    /// Issues a new certificate under the first of these root keys, and from now on accepts those under any of them.
+    /// Issues a new certificate under the first root key, and from now on accepts certificates under any of the keys.
     ///
     /// # Errors
-    /// There is no root key, or no authority can be derived from one. Then nothing has changed.
+    /// Fails without changing anything if `root_keys` is empty or a CA cannot be derived from one of the keys.
     pub fn set_root_keys(&self, root_keys: &[&[u8; 32]]) -> Result<(), StartError> {
         self.context().tls.set_root_keys(root_keys).map_err(|error| StartError::Keys(error.into()))
     }
 
-    /// Later refusals on the peer port.
+    /// Subscribes to connections and calls that are refused on the peer port from now on.
     #[must_use]
     pub fn refusals(&self) -> broadcast::Receiver<RefusedPeer> {
         self.context().tls.refusals()
     }
 
-    /// Term and SHA-256 of each entry in the log of this node, by index; committed entries are the same on all nodes. Reads the
-    /// whole log. Empty once the node has stopped.
+    /// Returns the term and SHA-256 of each entry in this node's log, by index. Committed entries are the same on all
+    /// nodes. Reads the whole log, and returns an empty map once the node has stopped.
     pub fn log_digests(&self) -> io::Result<BTreeMap<u64, (u64, [u8; 32])>> {
         self.context().log.digests()
     }
 
-    /// Transfers leadership to `to`, whichever node leads, and waits until it leads.
+    /// Transfers leadership from the current leader to `to`, and waits until `to` is the leader.
     ///
     /// # Errors
     /// See [`NodeOperationError`]. The transfer may still happen.
@@ -188,20 +188,20 @@ impl Cluster {
         operations::transfer_leadership(self.context(), to).await
     }
 
-    /// Lets `node` rejoin as a learner, which does not vote and waits for an operator to permit it.
+    /// Permits `node`, which is excluded and waiting for an operator, to rejoin as a learner.
     pub async fn permit_rejoin(&self, node: NodeId) -> Result<(), NodeOperationError> {
         operations::permit_rejoin(self.context(), node).await
     }
 
-    /// Makes the learner `node` a voter, and waits for a short time until it has caught up.
+    /// Promotes the learner `node` to voter, waiting briefly for it to catch up.
     ///
     /// # Errors
-    /// See [`NodeOperationError`]. A learner that was refused because it lags is promoted later by itself.
+    /// See [`NodeOperationError`]. A learner that is refused because it lags is promoted automatically later.
     pub async fn promote(&self, node: NodeId) -> Result<(), NodeOperationError> {
         operations::promote(self.context(), node).await
     }
 
-    /// Whether `node` could be removed now: the remaining voters must have a reachable majority.
+    /// Checks that `node` can be removed now: a majority of the remaining voters must be reachable.
     ///
     /// # Errors
     /// See [`NodeOperationError`]. A refusal says what is missing.
@@ -209,12 +209,13 @@ impl Cluster {
         operations::ask_leader(self.context(), MembershipRequest::CheckRemoval(node)).await
     }
 
-    /// Removes `node` from the membership, and returns when that is committed. If it leads, it transfers leadership first.
+    /// Removes `node` from the membership, and returns when the change is committed. If `node` is the leader, it
+    /// transfers leadership first.
     pub async fn remove(&self, node: NodeId) -> Result<(), NodeOperationError> {
         operations::ask_leader(self.context(), MembershipRequest::Remove(node)).await
     }
 
-    /// Starts to make a snapshot; [`Status::snapshot`] shows when it is finished.
+    /// Triggers a snapshot. [`Status::snapshot`] shows when it is finished.
     ///
     /// # Errors
     /// The node is stopping.
@@ -222,14 +223,14 @@ impl Cluster {
         self.context().raft.trigger().snapshot().await.map_err(|_| ReadError::Stopped)
     }
 
-    /// Waits until this node must stop, and returns the reason: its disk failed, or it met a command that it does not
-    /// know. The process must exit then, because nothing in its memory can be relied on to become durable.
+    /// Waits for a fatal error, such as a disk failure or an unknown command, and returns the reason. The process must
+    /// then exit, because nothing in its memory is guaranteed to become durable.
     pub async fn fatal(&self) -> String {
         self.context().fatal.wait().await
     }
 
-    /// Transfers leadership if this node leads and another one could, so that the others need not miss it first. Call
-    /// it before [`Cluster::stop`].
+    /// Transfers leadership if this node is the leader and has a successor, so that the other nodes need not wait for
+    /// an election timeout. Call it before [`Cluster::stop`].
     pub async fn step_down(&self) {
         if lock(&self.0.running).is_some() {
             leadership_transfer::step_down(self.context(), STEP_DOWN_TIMEOUT).await;
@@ -251,7 +252,7 @@ impl Cluster {
             }
         };
         if tokio::time::timeout(CLOSE_TIMEOUT, closed).await.is_err() {
-            tracing::warn!("some files of the stopped node are still held");
+            tracing::warn!("timed out waiting for the stopped node to close its files");
         }
         drop(lock);
     }
@@ -263,6 +264,6 @@ impl Cluster {
 
 pub(super) async fn shut_down(raft: &Raft) {
     if let Err(error) = raft.shutdown().await {
-        tracing::warn!(error = &error as &dyn std::error::Error, "raft did not end cleanly");
+        tracing::warn!(error = &error as &dyn std::error::Error, "raft did not shut down cleanly");
     }
 }

@@ -1,5 +1,5 @@
-//! Inspects a data folder that no node uses. Opening its parts would repair them and create missing ones, so this opens
-//! a copy, and the folder stays as it is.
+//! Inspects the data directory of a stopped node. Opening the log, state and snapshots would repair them and create
+//! missing ones, so this module opens a copy and leaves the original unchanged.
 
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -12,41 +12,67 @@ use crate::{
     raft::{LogId, LogPosition},
 };
 
-/// Name or ending of damaged files that were set aside.
+/// Name or extension of damaged files that were set aside.
 const ASIDE: &str = "damaged";
 
-/// A part of a data folder.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The inspection result for one component of a data directory.
+#[derive(Debug)]
 pub struct Part {
     /// `folder`, `identity`, `quarantine`, `log`, `state` or `snapshot`.
     pub name: &'static str,
-    /// What is in it, or what is wrong with it.
-    pub found: Result<String, String>,
+    /// A summary of the component's content, or the problem with it.
+    pub found: Result<String, InspectError>,
 }
 
-/// Inspects every part of the data folder of a stopped node. Needs space for a copy in the folder for temporary files.
+/// A problem with one component of a data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum InspectError {
+    #[error("writable by other users (mode {mode:04o})")]
+    WritableByOthers { mode: u32 },
+    #[error(transparent)]
+    InvalidStorageId(#[from] uuid::Error),
+    #[error("{reason}")]
+    Quarantined { reason: String },
+    #[error("there is no log")]
+    LogMissing,
+    #[error("the log is damaged: {found}, but it was written {written}")]
+    LogTruncated { found: String, written: String },
+    #[error("the state is damaged and will be rebuilt from the log or another node")]
+    StateDamaged,
+    #[error("a snapshot cannot be read and will be recreated")]
+    SnapshotUnreadable,
+    #[error("the snapshot is damaged and will be recreated: {0}")]
+    SnapshotDamaged(Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Inspects each component of a stopped node's data directory. Needs space for a copy in the temporary directory.
 ///
 /// # Errors
-/// The folder cannot be read or copied, or a node uses it ([`io::ErrorKind::WouldBlock`]).
+/// Fails if the directory cannot be read or copied, or with [`io::ErrorKind::WouldBlock`] if a node is using it.
 pub fn examine(data: &Path) -> io::Result<Vec<Part>> {
     let mode = fs::metadata(data)?.permissions().mode();
-    let folder = DataFolder::create(data.to_owned())?;
-    // A folder without a lock file was never used.
-    let _lock = if data.join("lock").exists() { Some(folder.lock()?) } else { None };
-    // The files may be readable by everybody, because their folder is not.
+    let dir = DataFolder::create(data.to_owned())?;
+    // A directory without a lock file has never been used.
+    let _lock = if data.join("lock").exists() { Some(dir.lock()?) } else { None };
+    // The files may be world-readable and protected only by their directory, so the copy must be private too.
     let private = fs::Permissions::from_mode(0o700);
     let copied = tempfile::Builder::new().permissions(private).tempdir()?;
     copy(data, copied.path())?;
     let copy = DataFolder::create(copied.path().to_owned())?;
-    let writable = mode & 0o022 != 0;
-    let permissions = if writable {
-        Err(format!("others may write to it (mode {:04o})", mode & 0o7777))
+    let mode = mode & 0o7777;
+    let permissions = if mode & 0o022 == 0 {
+        Ok(format!("mode {mode:04o}"))
     } else {
-        Ok(String::new())
+        Err(InspectError::WritableByOthers { mode })
     };
-    let quarantine = folder.quarantine_reason()?.map_or(Ok("none".to_owned()), Err);
+    let quarantine = match dir.quarantine_reason()? {
+        Some(reason) => Err(InspectError::Quarantined { reason }),
+        None => Ok("none".to_owned()),
+    };
     Ok(vec![
-        Part { name: "folder", found: permissions.map(|_: String| format!("mode {:04o}", mode & 0o7777)) },
+        Part { name: "folder", found: permissions },
         Part { name: "identity", found: identity(data) },
         Part { name: "quarantine", found: quarantine },
         Part { name: "log", found: log(&copy.log()) },
@@ -55,19 +81,19 @@ pub fn examine(data: &Path) -> io::Result<Vec<Part>> {
     ])
 }
 
-fn identity(data: &Path) -> Result<String, String> {
-    let id = fs::read_to_string(data.join("identity")).map_err(text)?;
-    id.trim().parse::<Uuid>().map(|id| id.to_string()).map_err(text)
+fn identity(data: &Path) -> Result<String, InspectError> {
+    let id = fs::read_to_string(data.join("identity"))?;
+    Ok(id.trim().parse::<Uuid>()?.to_string())
 }
 
-fn log(folder: &Path) -> Result<String, String> {
-    if !folder.exists() {
-        return Err("there is none".to_owned());
+fn log(dir: &Path) -> Result<String, InspectError> {
+    if !dir.exists() {
+        return Err(InspectError::LogMissing);
     }
-    let log = DiskLog::open(folder).map_err(text)?;
+    let log = DiskLog::open(dir)?;
     let found = ends(log.durable());
     match log.lost() {
-        Some(before) => Err(format!("it is damaged: {found}, and it was written {}", ends(before))),
+        Some(before) => Err(InspectError::LogTruncated { found, written: ends(before) }),
         None => Ok(found),
     }
 }
@@ -77,42 +103,37 @@ fn ends(position: LogPosition) -> String {
     format!("{last}, term {}", position.term)
 }
 
-fn state(copy: &DataFolder) -> Result<String, String> {
-    let folder = copy.state();
-    let newest = SnapshotFolder::open(copy.snapshots()).map_err(text)?.newest();
-    let (store, state, position) = Store::open(folder.clone(), newest.as_ref()).map_err(text)?;
+fn state(copy: &DataFolder) -> Result<String, InspectError> {
+    let dir = copy.state();
+    let newest = SnapshotFolder::open(copy.snapshots())?.newest();
+    let (store, state, position) = Store::open(dir.clone(), newest.as_ref())?;
     drop(store);
-    if folder.join(ASIDE).exists() {
-        return Err("it is damaged, and will be built again from the log or another node".to_owned());
+    if dir.join(ASIDE).exists() {
+        return Err(InspectError::StateDamaged);
     }
     Ok(format!("{}, digest {}", up_to(position.applied()), state.digest()))
 }
 
-fn snapshot(folder: &Path) -> Result<String, String> {
-    let snapshots = SnapshotFolder::open(folder.to_owned()).map_err(text)?;
-    let mut files = fs::read_dir(folder).map_err(text)?.flatten();
-    if files.any(|file| file.path().extension().is_some_and(|ending| ending == ASIDE)) {
-        return Err("one cannot be read, and will be made again".to_owned());
+fn snapshot(dir: &Path) -> Result<String, InspectError> {
+    let snapshots = SnapshotFolder::open(dir.to_owned())?;
+    let mut files = fs::read_dir(dir)?.flatten();
+    if files.any(|file| file.path().extension().is_some_and(|extension| extension == ASIDE)) {
+        return Err(InspectError::SnapshotUnreadable);
     }
     let Some(newest) = snapshots.newest() else { return Ok("none yet".to_owned()) };
-    newest.check().map_err(|error| format!("it is damaged, and will be made again: {error}"))?;
+    newest.check().map_err(|error| InspectError::SnapshotDamaged(error.into()))?;
     Ok(up_to(newest.head().position.applied()))
 }
 
 fn up_to(applied: Option<LogId>) -> String {
     applied.map_or_else(|| "empty".to_owned(), |id| format!("up to entry {}", id.index))
 }
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
-/// Copies a folder without the files that were set aside.
+/// Copies a directory recursively, skipping files that were set aside.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (path, target) = (entry.path(), to.join(entry.file_name()));
-        if path.ends_with(ASIDE) || path.extension().is_some_and(|ending| ending == ASIDE) {
+        if path.ends_with(ASIDE) || path.extension().is_some_and(|extension| extension == ASIDE) {
             continue;
         }
         if entry.file_type()?.is_dir() {

@@ -1,4 +1,4 @@
-//! A running node: how it starts from its disk, what it answers to peers, and the handle that the program uses.
+//! A running node: startup from disk, the peer service, and the public [`Cluster`] handle.
 
 mod cluster;
 mod inspect;
@@ -10,6 +10,6 @@ mod start;
 mod status;
 
 pub use cluster::Cluster;
-pub use inspect::{Part, examine};
+pub use inspect::{InspectError, Part, examine};
 pub use restored_node::{FoundingNode, found, read_ledger};
 pub use status::Status;

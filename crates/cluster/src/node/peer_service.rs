@@ -27,20 +27,20 @@ use crate::{
     replicate::Proposer,
 };
 
-/// Bytes of ledger entries in one answer.
+/// Approximate size of the ledger entries in one response.
 const LEDGER_BYTES: usize = 512 * 1024;
 /// Streams that one peer may have open at the same time.
 const STREAMS: u32 = 1_024;
-/// Calls that a peer may have given up before this node has read them. A leader gives up a late heartbeat, ten times a
-/// second: a node that hangs for seconds must not lose the connections over which it catches up.
+/// Streams that a peer may reset before this node has accepted them. A leader cancels late heartbeats ten times a
+/// second, and a node that stalls for a few seconds must not lose the connections that it needs to catch up.
 const RESET_STREAMS: usize = STREAMS as usize;
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// Longest time for open connections after the node has stopped: an idle one could delay a graceful shutdown for ever.
+/// Grace period for open connections at shutdown. Without it, an idle connection could block the shutdown forever.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// Longer traces are ignored.
+/// Longer trace contexts are ignored.
 const TRACE_BYTES: usize = 64;
 
 type Certificates = Option<Arc<Vec<CertificateDer<'static>>>>;
@@ -73,8 +73,8 @@ pub(super) fn serve(
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS))
         .add_service(peer);
     tokio::spawn(async move {
-        let ended = shutdown.clone().cancelled_owned();
-        let mut serving = std::pin::pin!(router.serve_with_incoming_shutdown(incoming, ended));
+        let cancelled = shutdown.clone().cancelled_owned();
+        let mut serving = std::pin::pin!(router.serve_with_incoming_shutdown(incoming, cancelled));
         tokio::select! {
             result = &mut serving => return result,
             () = shutdown.cancelled() => {}
@@ -84,9 +84,9 @@ pub(super) fn serve(
 }
 
 impl PeerService {
-    /// Checks that the caller is a node of the cluster, because a certificate outlives the removal of its node. With
-    /// `may_be_unknown` every node is accepted that was not removed: a node that lags does not know the newest members
-    /// yet.
+    /// Checks that the caller belongs to the cluster, because a certificate stays valid after its node is removed. With
+    /// `may_be_unknown`, every node that was not removed is accepted, because a lagging node does not know the newest
+    /// members yet.
     fn check_caller<T>(&self, request: &Request<T>, may_be_unknown: bool) -> Result<(), Status> {
         let context = &self.context;
         let certificates = request.peer_certs();
@@ -94,7 +94,7 @@ impl PeerService {
         let members = context.membership().members;
         let state = context.view.state();
         let refusal = match caller {
-            // A node that is being removed takes part until Raft has removed it.
+            // A node that is being removed participates until Raft has removed it.
             Some(node) if members.contains_key(&node) => return Ok(()),
             Some(node) if state.removal_of(node).is_some() => {
                 Refusal { code: "node_removed", message: format!("`{node}` was removed from the cluster") }
@@ -106,19 +106,20 @@ impl PeerService {
             {
                 return Ok(());
             }
-            Some(node) => {
-                Refusal { code: "node_unknown", message: format!("`{node}` was never let into the cluster") }
-            }
+            Some(node) => Refusal {
+                code: "node_unknown",
+                message: format!("`{node}` was never admitted to the cluster"),
+            },
             None => Refusal {
                 code: "tls_wrong_name",
-                message: "a call came with the certificate of no node".to_owned(),
+                message: "the caller's certificate does not identify a node".to_owned(),
             },
         };
         context.tls.report_refusal(request.remote_addr(), &refusal);
         Err(Status::permission_denied(refusal.message))
     }
 
-    /// Checks a message for Raft: it must be addressed to this storage, and this node must be allowed to take part.
+    /// Checks that a Raft message is addressed to this storage and that this node is allowed to participate.
     fn check_raft_message<T>(&self, request: &Request<T>) -> Result<(), Status> {
         self.check_caller(request, true)?;
         let storage =
@@ -133,7 +134,7 @@ impl PeerService {
         let context = &self.context;
         let storage = context.admission.storage();
         let mut acked = context.acked.all();
-        // Only a node that takes part acknowledges anything, and only what is durable.
+        // Only a participating node acknowledges entries, and only durable ones.
         if context.admission.check(Some(storage)).is_ok() {
             acked.insert(storage, context.log.durable().acked(context.node()));
         }
@@ -153,7 +154,7 @@ impl PeerService {
         }
     }
 
-    /// The newest snapshot, if it reaches to `index`.
+    /// Returns the newest snapshot if it includes the entry at `index`.
     fn snapshot_covering(&self, index: u64) -> Option<SnapshotFile> {
         let covers =
             |file: &SnapshotFile| file.head().position.applied.is_some_and(|(_, last)| last >= index);
@@ -161,24 +162,24 @@ impl PeerService {
     }
 }
 
-/// A received snapshot cannot be written. If the disk has failed this node must stop, as after every other write.
+/// Handles a failure to write a received snapshot. As with any other write, a disk failure is fatal.
 fn raise_disk_error(context: &NodeContext, error: &RestoreError) {
     let RestoreError::Io(error) = error else { return };
-    // Another snapshot has displaced this one.
+    // Another snapshot transfer has replaced this one.
     let is_gone = error.kind() == io::ErrorKind::NotFound;
     if error.raw_os_error().is_some() && !is_disk_full(error) && !is_gone {
         context.fatal.raise(format!("a snapshot cannot be written: {error}; {DISK_ADVICE}"));
     } else if is_disk_full(error) {
-        tracing::warn!(%error, "a snapshot finds no room: it is taken when there is some");
+        tracing::warn!(%error, "no disk space to receive a snapshot; it will be received once space is freed");
     }
 }
 
-/// Checks that a message in the name of `node` comes from it.
+/// Checks that a message that claims to be from `node` was sent with that node's certificate.
 fn check_sender(tls: &PeerTls, certificates: &Certificates, node: u64) -> Result<(), Status> {
     if tls.is_from(certificates.as_ref().map(|chain| chain.as_slice()), NodeId(node)) {
         Ok(())
     } else {
-        Err(Status::permission_denied(format!("certificate is not that of `{}`", NodeId(node))))
+        Err(Status::permission_denied(format!("the certificate does not belong to `{}`", NodeId(node))))
     }
 }
 
@@ -207,10 +208,10 @@ impl Peer for PeerService {
         let certificates = request.peer_certs();
         let context = Arc::clone(&self.context);
         let mut known_leader = None;
-        // The first request that cannot be read, comes from another node, or finds no disk space, ends the stream.
+        // End the stream at the first request that is malformed, has the wrong sender, or does not fit on the disk.
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |request| {
             let request = wire::read_append_request(request.ok()?).ok()?;
-            // Only commands are refused: a new leader needs an entry of its own.
+            // Reject only commands, because a new leader must be able to commit its initial entry.
             let has_commands = |entry: &Entry| matches!(entry.payload, Payload::Normal(_));
             if request.entries.iter().any(has_commands) && context.space.is_scarce() {
                 return None;
@@ -284,11 +285,11 @@ impl Peer for PeerService {
             }
             Ok::<_, Status>(())
         };
-        if let Err(cut_short) = received.await {
+        if let Err(error) = received.await {
             receiver.cancel().await.map_err(failed)?;
-            return Err(cut_short);
+            return Err(error);
         }
-        // Checked as a whole before Raft sees it: the sender must repair what is incomplete or damaged.
+        // Validate the whole snapshot before Raft sees it. If it is incomplete or damaged, the sender must repair it.
         let snapshot = receiver.finish().await.map_err(failed)?;
         let file = snapshot.clone();
         let snapshot = Snapshot { meta: snapshot.meta(), snapshot };
@@ -394,22 +395,23 @@ impl Peer for PeerService {
             Some(newest) => Some(newest),
             None => {
                 self.context.raft.trigger().snapshot().await.map_err(stopped)?;
-                let is_made =
+                let is_ready =
                     |metrics: &RaftMetrics<TypeConfig>| metrics.snapshot.is_some_and(|id| id.index >= covers);
-                // If this takes too long the error below says so.
+                // A timeout is reported by the error below.
                 drop(
                     self.context
                         .raft
                         .wait(Some(self.context.settings.timeout))
-                        .metrics(is_made, "a snapshot for a peer")
+                        .metrics(is_ready, "a snapshot for a peer")
                         .await,
                 );
                 self.snapshot_covering(covers)
             }
         };
-        let newest = newest.ok_or_else(|| Status::failed_precondition("no snapshot reaches so far"))?;
-        let is_held = newest.head_bytes().map_err(failed)? == held_head;
-        let parts = read_ahead(newest, None, if is_held { held_frames } else { 0 });
+        let newest =
+            newest.ok_or_else(|| Status::failed_precondition("no snapshot covers the requested entry"))?;
+        let can_resume = newest.head_bytes().map_err(failed)? == held_head;
+        let parts = read_ahead(newest, None, if can_resume { held_frames } else { 0 });
         Ok(Response::new(Box::pin(ReceiverStream::new(parts).map(Ok))))
     }
 }

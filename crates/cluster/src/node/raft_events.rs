@@ -1,4 +1,4 @@
-//! Follows what Raft says about itself: who leads, who the members are, and errors that end this node.
+//! Watches Raft's metrics for leader changes, membership changes and fatal errors.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     context::NodeContext, disk::last_members, fatal::DISK_ADVICE, machine::Progress, raft::addresses,
 };
 
-/// Wait before the members are written again after an error.
+/// Delay before retrying a failed write of the members file.
 const WRITE_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// Runs until Raft has stopped.
@@ -19,13 +19,13 @@ pub(super) async fn run(context: Arc<NodeContext>) {
     let mut members = last_members::read(&context.settings.data);
     let mut written = members.clone();
     let mut write_at = Instant::now();
-    // The metrics change several times with every entry, the membership rarely.
+    // The metrics change several times per entry, but the membership rarely does.
     let mut membership = None;
     loop {
         let newest = metrics.borrow_watched().membership_config.clone();
         if membership.as_ref() != Some(&newest) {
             let registered = newest.membership().get_node(&context.node().0).map(|member| member.storage);
-            // A node that catches up passes through former memberships, which name its former storage.
+            // A node that is catching up replays old memberships, which list its previous storage. Skip those.
             if registered == Some(context.admission.storage()) && addresses(&newest) != members {
                 members = addresses(&newest);
                 context.peers.set_members(members.clone());
@@ -59,7 +59,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
             return raise(&context, reason(&context, error));
         }
         if metrics.changed().await.is_err() {
-            return raise(&context, "raft has ended".into());
+            return raise(&context, "raft has stopped".into());
         }
     }
 }
@@ -73,7 +73,7 @@ fn reason(context: &NodeContext, error: Fatal<crate::raft::TypeConfig>) -> Strin
     }
 }
 
-/// Raft also ends when the node is stopped.
+/// Raises a fatal error unless the node is shutting down, in which case Raft is expected to stop.
 fn raise(context: &NodeContext, reason: String) {
     if !context.shutdown.is_cancelled() {
         context.fatal.raise(reason);

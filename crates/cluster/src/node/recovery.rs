@@ -1,6 +1,6 @@
-//! Opens what a node has stored, and repairs damage: the state from snapshot and log, the snapshot from another node. A
-//! damaged log is cut before the damage; if the node had acknowledged more, the others say so, and it rejoins as a
-//! learner.
+//! Opens a node's stored data and repairs damage. The state is rebuilt from the snapshot and the log, and a snapshot is
+//! fetched from another node. A damaged log is truncated before the damage. If the node had acknowledged entries past
+//! that point, its peers report this and it rejoins as a learner.
 
 use std::{
     io,
@@ -22,7 +22,7 @@ use crate::{
     settings::Rejoin,
 };
 
-/// How long the other nodes are asked for a snapshot that this node cannot start without.
+/// How long to keep asking peers for a snapshot that this node needs in order to start.
 const FETCH_WITHIN: Duration = Duration::from_secs(20);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -41,13 +41,16 @@ impl RecoveredData {
         rejoin: Rejoin,
         space: &Arc<FreeSpace>,
     ) -> Result<Self, StartError> {
-        // Otherwise nothing is changed: the error tells the operator.
+        // Without automatic repair, the data is left unchanged and the error is reported to the operator.
         let may_repair = rejoin == Rejoin::Automatic && !peers.all().is_empty();
         if let Some(reason) = data.quarantine_reason().map_err(in_folder(&data.log()))? {
             if !may_repair {
                 return Err(StartError::Quarantined { reason });
             }
-            tracing::error!(reason, "this node was quarantined: it begins anew, as a learner");
+            tracing::error!(
+                reason,
+                "this node was quarantined; discarding its data and rejoining as a learner"
+            );
             data.start_over().map_err(in_folder(&data.log()))?;
         }
         let opening = data.clone();
@@ -72,21 +75,21 @@ impl RecoveredData {
         Ok(recovered)
     }
 
-    /// How far this storage goes: snapshot and state may be ahead of a log that was purged behind them.
+    /// Returns the furthest position in this storage. The snapshot and the state may be ahead of a purged log.
     pub(super) fn log_position(&self) -> LogPosition {
         let LogPosition { term, last } = self.log.durable();
         let snapshot = self.snapshot_end().map(term_and_index);
         LogPosition { term, last: last.max(self.position.applied).max(snapshot) }
     }
 
-    /// The last entry in the newest snapshot.
+    /// Returns the id of the last entry in the newest snapshot.
     fn snapshot_end(&self) -> Option<LogId> {
         self.snapshots.newest().and_then(|snapshot| snapshot.head().position.applied())
     }
 
-    /// Sets a damaged snapshot aside, and Raft makes another one: Raft continues from the snapshot if that is ahead of
-    /// the state, and another node may need it at any time. If the store was loaded together with the snapshot, it was
-    /// checked already.
+    /// Verifies the newest snapshot, because Raft resumes from it if it is ahead of the state, and a peer may need it
+    /// at any time. A damaged snapshot is set aside, and Raft builds a new one. If the store was loaded on top of the
+    /// snapshot, the snapshot has been verified already.
     async fn check_snapshot(&self, data: &DataFolder) -> Result<(), StartError> {
         if self.store.has_base() {
             return Ok(());
@@ -106,24 +109,24 @@ impl RecoveredData {
         blocking(check).await.map_err(in_folder(&data.snapshots()))
     }
 
-    /// If the log begins behind state and snapshot, fetches a snapshot that covers the gap. The other nodes may be
-    /// starting too.
+    /// If the log starts after the end of both the state and the snapshot, fetches a snapshot that covers the gap.
+    /// Retries for a while, because the peers may be starting too.
     async fn fetch_missing_snapshot(&self, data: &DataFolder, peers: &Peers) -> Result<(), StartError> {
         let end = self.position.applied().max(self.snapshot_end());
         let Some(purged) = self.log.purged().filter(|purged| Some(*purged) > end) else { return Ok(()) };
         tracing::error!(
-            "what is stored of the state cannot be used, and the log does not go back so far: peers are asked"
+            "the stored state cannot be used and the log does not reach back far enough; requesting a snapshot from peers"
         );
-        let begun = Instant::now();
+        let started = Instant::now();
         while !peers.all().is_empty() {
             if let Some((peer, snapshot)) = self.fetch_from_any(data, peers, purged.index).await? {
                 let snapshots = Arc::clone(&self.snapshots);
                 let adopted = blocking(move || snapshots.adopt(snapshot));
                 adopted.await.map_err(in_folder(&data.snapshots()))?;
-                tracing::warn!(%peer, "the damaged state was replaced by a snapshot of a peer");
+                tracing::warn!(%peer, "replaced the damaged state with a peer's snapshot");
                 return Ok(());
             }
-            if begun.elapsed() > FETCH_WITHIN {
+            if started.elapsed() > FETCH_WITHIN {
                 break;
             }
             tokio::time::sleep(RETRY_AFTER).await;
@@ -142,29 +145,29 @@ impl RecoveredData {
                 Ok(snapshot) => return Ok(Some((peer, snapshot))),
                 Err(CallError::Disk(error)) => return Err(in_folder(&data.snapshots())(error)),
                 Err(error) => {
-                    tracing::warn!(error = &error as &dyn std::error::Error, %peer, "no snapshot from this peer");
+                    tracing::warn!(error = &error as &dyn std::error::Error, %peer, "failed to fetch a snapshot from this peer");
                 }
             }
         }
         Ok(None)
     }
 
-    /// Fetches the snapshot of one peer, and continues after interruptions as long as each attempt brings more of it.
+    /// Fetches a snapshot from `peer`, resuming after interruptions as long as each attempt makes progress.
     async fn fetch(&self, peers: &Peers, peer: NodeId, covers: u64) -> Result<SnapshotFile, CallError> {
         let received = || self.snapshots.frames_received();
         loop {
             let before = received();
             match peers.fetch_snapshot(peer, covers, &self.snapshots).await {
                 Err(CallError::NoAnswer(error)) if received() > before => {
-                    tracing::warn!(error = &*error as &dyn std::error::Error, %peer, "a snapshot was cut short: on with it");
+                    tracing::warn!(error = &*error as &dyn std::error::Error, %peer, "snapshot transfer interrupted; resuming");
                 }
                 fetched => return fetched,
             }
         }
     }
 
-    /// If a log that was cut ends before the state, makes a snapshot: Raft expects one to cover the entries that the
-    /// log lacks.
+    /// Writes a snapshot if a truncated log ends before the state, because Raft expects a snapshot to cover the entries
+    /// that are missing from the log.
     async fn cover_log_gap(self, data: &DataFolder) -> Result<Self, StartError> {
         let (applied, snapshot) = (self.position.applied(), self.snapshot_end());
         if applied.map(term_and_index) <= self.log.durable().last || applied <= snapshot {
@@ -178,7 +181,8 @@ impl RecoveredData {
     }
 }
 
-/// Repairs a damaged log. If even the rest cannot be used and `may_repair`, the node starts over with an empty one.
+/// Opens the log, truncating it if it is damaged. If the remainder is unusable too and `may_repair` is set, the node
+/// starts over with an empty log.
 fn open_log(data: &DataFolder, may_repair: bool) -> io::Result<DiskLog> {
     let opened = DiskLog::open(&data.log());
     let Err(error) = opened else { return opened };
@@ -188,13 +192,13 @@ fn open_log(data: &DataFolder, may_repair: bool) -> io::Result<DiskLog> {
     tracing::error!(
         %damage,
         aside = %data.damaged().display(),
-        "the log is damaged: it was cut before the damage; what was lost by that is asked of the other nodes",
+        "the log is damaged and was truncated before the damage; lost entries will be fetched from the other nodes",
     );
     DiskLog::open(&data.log()).or_else(|error| {
         if !may_repair {
             return Err(error);
         }
-        tracing::error!(%error, "what is left of the log cannot be used: this node begins anew, as a learner");
+        tracing::error!(%error, "the truncated log cannot be used; discarding this node's data and rejoining as a learner");
         data.start_over()?;
         DiskLog::open(&data.log())
     })

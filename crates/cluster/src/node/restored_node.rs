@@ -1,5 +1,5 @@
-//! Creates the data folder of the first node of a new cluster from a restored state. The other nodes join with empty
-//! ones.
+//! Creates the data directory of a new cluster's first node from a restored state. The other nodes join with empty
+//! directories.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,23 +16,24 @@ use crate::{
     raft::{Member, Membership, StoredMembership, log_id},
 };
 
-/// Term and index of the first entry of the new cluster, which stands for everything in the state.
+/// Term and index of the new cluster's first entry, which represents the whole restored state.
 pub(crate) const FIRST_ENTRY: (u64, u64) = (1, 1);
 
 /// The first node of a new cluster.
 #[derive(Clone, Debug)]
 pub struct FoundingNode {
-    /// Its data folder, which must be empty or missing.
+    /// The data directory, which must be empty or not exist.
     pub data: PathBuf,
     pub node: NodeId,
-    /// Its peer address, `host:port`.
+    /// The peer address, `host:port`.
     pub address: String,
 }
 
-/// Creates the data folder. The node that is started with it is alone in its cluster until others join.
+/// Creates the data directory. A node that starts from it forms a single-node cluster until others join.
 ///
 /// # Errors
-/// The folder is not empty, or cannot be written. What was written stays, and no node starts with it; the next restore replaces it.
+/// Fails if the directory is not empty or cannot be written. Partially written data is left in place: a node refuses to
+/// start from it, and the next restore replaces it.
 pub fn found(
     first: &FoundingNode,
     state: &State,
@@ -52,13 +53,14 @@ pub fn found(
         membership: StoredMembership::new(Some(log_id(term, index)), membership),
         digest: state.digest(),
     };
-    // Last: without it the folder is that of a node that was never in a cluster.
+    // Write the snapshot last: without it, the directory looks like that of a node that never joined a cluster.
     SnapshotFolder::open(data.snapshots())?.write(state, position)?;
     data.finish_restore()
 }
 
-/// The entries of a ledger in order. `folder` is the data folder of a node, or the `ledger` folder in one. Nothing is changed.
-pub fn read_ledger(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
-    let inside = folder.join("ledger");
-    ledger::read_folder(if inside.is_dir() { &inside } else { folder })
+/// Reads the entries of a ledger in order, without modifying it. `dir` is a node's data directory or the `ledger`
+/// directory inside one.
+pub fn read_ledger(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<LedgerEntry>> + use<>> {
+    let nested = dir.join("ledger");
+    ledger::read_folder(if nested.is_dir() { &nested } else { dir })
 }

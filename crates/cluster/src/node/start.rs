@@ -1,4 +1,4 @@
-//! Starts a node from its data folder.
+//! Starts a node from its data directory.
 
 use std::{
     io,
@@ -106,20 +106,19 @@ pub(super) async fn start(
     Ok(Inner { context, proposer, reader, running })
 }
 
-/// The data folder of this node alone, unless a restore has left it half-way.
+/// Locks the data directory. Fails if it contains an unfinished restore.
 fn lock_folder(path: &Path) -> Result<(DataFolder, FolderLock), StartError> {
     let data = DataFolder::create(path.to_owned()).map_err(in_folder(path))?;
     let lock = data.lock().map_err(in_folder(path))?;
     if data.is_unfinished() {
         let folder = path.display();
-        let message =
-            format!("a restore into `{folder}` was broken off: run it again, and start the node then");
+        let message = format!("a restore into `{folder}` was interrupted: run it again, then start the node");
         return Err(StartError::Unfit(message));
     }
     Ok((data, lock))
 }
 
-/// Starts everything that runs beside Raft until the node stops.
+/// Spawns the background tasks that run alongside Raft until the node stops.
 fn start_tasks(context: &Arc<NodeContext>, proposals: ProposalQueue) {
     let context = || Arc::clone(context);
     tokio::spawn(proposals.run(context()));
@@ -142,7 +141,7 @@ fn start_tasks(context: &Arc<NodeContext>, proposals: ProposalQueue) {
     });
 }
 
-/// Certificates are issued and checked by the trusted time.
+/// Sets up peer TLS. Certificates are issued and verified using the trusted time.
 fn certificates(
     settings: &Settings,
     root_keys: &[&[u8; 32]],
@@ -152,7 +151,7 @@ fn certificates(
     PeerTls::new(settings.node, root_keys, settings.certificate_lifetime, time)
 }
 
-/// Opens the ledger, and starts the thread that writes it and, behind it, the state.
+/// Opens the ledger and starts the thread that writes first the ledger and then the state.
 fn start_writer(
     data: &DataFolder,
     store: Store,
@@ -168,14 +167,14 @@ fn start_writer(
     Ok((ledger, writer, thread))
 }
 
-/// A damaged UUID says nothing about what the storage was. If the node may rejoin by itself, its storage gets another
-/// one.
+/// Reads the storage UUID. A damaged UUID cannot identify the storage, so it is replaced if the node may rejoin
+/// automatically.
 fn storage_id(data: &DataFolder, may_renew: bool) -> io::Result<Uuid> {
     data.storage_id().or_else(|error| {
         if error.kind() != io::ErrorKind::InvalidData || !may_renew {
             return Err(error);
         }
-        tracing::error!(%error, "the identity of the storage is damaged: it is given another");
+        tracing::error!(%error, "the storage id is damaged; generating a new one");
         data.renew_storage_id()
     })
 }

@@ -1,4 +1,4 @@
-//! What a node knows about itself and its cluster.
+//! A node's view of itself and its cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,60 +11,61 @@ use crate::{
     raft::{LogId, addresses},
 };
 
-/// A leader is no longer named when it was silent for this many times the longest election timeout.
+/// The status stops reporting a leader that has been silent for this many maximum election timeouts.
 const SILENT_ELECTIONS: u32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub node: NodeId,
-    /// The UUID of its storage.
+    /// The UUID of this node's storage.
     pub storage: String,
-    /// Whether it takes part with that storage.
+    /// Whether this node may participate with that storage.
     pub admission: Admission,
-    /// The leader, as far as this node knows and still hears it.
+    /// The leader, if this node knows of one and has heard from it recently.
     pub leader: Option<NodeId>,
     pub is_leader: bool,
     pub term: u64,
-    /// The index of the last entry in its log.
+    /// The index of the last entry in the log.
     pub last_log: Option<u64>,
-    /// The index of the last entry that it knows to be committed.
+    /// The index of the last entry that is known to be committed.
     pub committed: Option<u64>,
-    /// The index of the last entry that it has applied.
+    /// The index of the last applied entry.
     pub applied: Option<u64>,
-    /// The index of the last entry in its newest snapshot.
+    /// The index of the last entry in the newest snapshot.
     pub snapshot: Option<u64>,
-    /// The index up to which its log was purged.
+    /// The index up to which the log was purged.
     pub purged: Option<u64>,
-    /// The number of frames of other nodes' snapshots that it has received since its start.
+    /// The number of snapshot frames received from other nodes since startup.
     pub snapshot_frames: u64,
-    /// The digest of its state after the entry at `applied`; the same on all nodes.
+    /// The digest of the state after the entry at `applied`. For a given index it is the same on all nodes.
     pub digest: Digest,
     /// The voters; during a change the old and the new ones.
     pub voters: BTreeSet<NodeId>,
-    /// Whether the voters are being changed, as far as this node knows. A majority of the old and of the new ones must
-    /// agree then.
+    /// Whether the voters are changing, as far as this node knows. Commits then need a majority of both the old and the
+    /// new voters.
     pub changing: bool,
     /// The peer addresses of all members.
     pub members: BTreeMap<NodeId, String>,
-    /// The UUIDs of the storages that the membership names.
+    /// The storage UUID of each member.
     pub storages: BTreeMap<NodeId, String>,
-    /// What the leader hears from the others, as it said last. Empty if this node leads, see [`Status::peers`].
+    /// The peer statuses that the leader last reported. Empty if this node is the leader; see [`Status::peers`].
     pub leader_hears: BTreeMap<NodeId, PeerStatus>,
-    /// The highest feature levels that the programs of this node and of those that answer know.
+    /// The highest feature level supported by this node and by each peer that responds.
     pub levels: BTreeMap<NodeId, Level>,
-    /// What this node hears from the others. Empty if it does not lead.
+    /// The status of each peer. Empty unless this node is the leader.
     pub peers: BTreeMap<NodeId, PeerStatus>,
-    /// Free bytes on its disk.
+    /// Free disk space in bytes.
     pub room: u64,
-    /// Whether its disk is full, so that it refuses proposals.
+    /// Whether the disk is so full that proposals are rejected.
     pub full: bool,
     /// How far the wall clock is ahead of the trusted time, in milliseconds, if it is not followed.
     pub clock_off: Option<i64>,
-    /// Whether it can write its members outside its data folder, to find its cluster if that is lost.
+    /// Whether the members file can be written outside the data directory. The node needs it to find its cluster if the
+    /// data directory is lost.
     pub members_kept: bool,
-    /// When its certificate for the peer port expires.
+    /// When the certificate for the peer port expires.
     pub certificate_expires: Time,
-    /// Why this node must stop, if it must.
+    /// The fatal error that requires this node to stop, if any.
     pub fatal: Option<String>,
 }
 
@@ -111,8 +112,8 @@ impl Status {
     }
 }
 
-/// Raft names a lost leader until another one is elected.
+/// Returns whether `leader` was heard from recently. Raft keeps reporting a failed leader until a new one is elected.
 fn is_heard(context: &NodeContext, leader: NodeId) -> bool {
-    let patience = context.settings.timing.election_max * SILENT_ELECTIONS;
-    leader == context.node() || context.admission.heartbeat.is_within(patience)
+    let max_silence = context.settings.timing.election_max * SILENT_ELECTIONS;
+    leader == context.node() || context.admission.heartbeat.is_within(max_silence)
 }

@@ -1,5 +1,5 @@
-//! Whether this node may take part with its storage. The peer port asks this before Raft answers a message; the
-//! admission task in `membership` decides it.
+//! Tracks whether this node may participate with its storage. The admission task in `membership` decides this, and the
+//! peer service checks it before passing a message to Raft.
 
 use std::sync::Mutex;
 
@@ -9,59 +9,58 @@ use uuid::Uuid;
 use super::LastHeartbeat;
 use crate::sync::lock;
 
-/// Whether this node takes part.
+/// Whether this node may participate in its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Admission {
-    /// It asks the other nodes whether it may.
+    /// The node is still checking with its peers.
     #[default]
     Asking,
-    /// It votes and acknowledges entries, as far as the membership says.
+    /// The node acknowledges entries, and votes if the membership lists it as a voter.
     Admitted,
-    /// It must not take part until it has rejoined.
+    /// The node must not participate until it has rejoined.
     Excluded(ExclusionReason),
 }
 
-/// Why a node must not take part with its storage.
+/// Why a node must not participate with its storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExclusionReason {
-    #[error("the cluster knows this node with another storage: its data folder was wiped or replaced")]
+    #[error("this node is registered with a different storage: its data directory was wiped or replaced")]
     OtherStorage,
     #[error(
-        "this node's data folder holds less than the node has promised the others: it is an old copy, or its log was \
-         cut short"
+        "this node's data directory is missing data that the node has acknowledged: it is an old copy, or its log was \
+         truncated"
     )]
     LostEntries,
-    #[error("this node is not among the members of the cluster")]
+    #[error("this node is not a member of the cluster")]
     NoMember,
-    /// An operator has removed it.
-    #[error("this node was removed from the cluster for good")]
+    /// An operator removed the node.
+    #[error("this node was removed from the cluster permanently")]
     Removed,
 }
 
 pub(crate) struct PeerAdmission {
     state: Mutex<AdmissionState>,
-    /// An operator permits this node to rejoin.
+    /// Notified when an operator permits this node to rejoin.
     pub(crate) rejoin_permitted: Notify,
-    /// The other nodes no longer seem to count this one as a member.
+    /// Notified when the other nodes appear to no longer list this node as a member.
     pub(crate) in_doubt: Notify,
-    /// When a message from a leader was last admitted.
+    /// When a message from a leader was last accepted.
     pub(crate) heartbeat: LastHeartbeat,
 }
 
 struct AdmissionState {
     storage: Uuid,
     admission: Admission,
-    /// Whether Raft's messages are answered. Once a storage has lost something that it acknowledged this stays false
-    /// for it.
+    /// Whether Raft messages are accepted. It is never set again for a storage that has lost acknowledged data.
     open: bool,
 }
 
-/// A message for Raft is not answered.
+/// The reason why a Raft message is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AdmissionError {
-    #[error("this node does not know yet that it may take part, or knows that it may not")]
+    #[error("this node is not admitted to the cluster")]
     NotAdmitted,
-    #[error("the request is meant for another storage of this node")]
+    #[error("the request is addressed to a different storage of this node")]
     OtherStorage,
 }
 
@@ -100,7 +99,7 @@ impl PeerAdmission {
         self.rejoin_permitted.notify_one();
     }
 
-    /// Makes an admitted node ask the others again.
+    /// Makes an admitted node check its admission with its peers again.
     pub(crate) fn doubt(&self) {
         if self.status() == Admission::Admitted {
             self.in_doubt.notify_one();
@@ -119,8 +118,8 @@ impl PeerAdmission {
         state.open = false;
     }
 
-    /// Answers messages for `storage` from now on, although the node is not admitted yet: `storage` has never
-    /// acknowledged anything that it could have lost.
+    /// Accepts messages for `storage` from now on, although the node is not admitted yet. This is safe because
+    /// `storage` has never acknowledged anything that it could have lost.
     pub(crate) fn open_for(&self, storage: Uuid) {
         let mut state = lock(&self.state);
         state.storage = storage;

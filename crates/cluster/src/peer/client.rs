@@ -1,4 +1,4 @@
-//! Connections to the other nodes. They are made when first used, kept, and made again after they break.
+//! Connections to the other nodes. They are opened on first use, reused, and reopened after a failure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,22 +32,22 @@ use crate::{
 /// HTTP/2 windows with space for several full appends.
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Interval of pings on an idle connection, and longest time for their answers.
+/// Ping interval on an idle connection, and the timeout for each ping.
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// Longest time to fetch a whole snapshot.
+/// Timeout for fetching a whole snapshot.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A call to a peer has no answer.
+/// An error from a call to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     /// The request was never sent: there is no such peer, or no connection to it.
     #[error("peer cannot be reached")]
     NotSent(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The request may have been carried out.
-    #[error("peer did not answer")]
+    /// The request may have been executed.
+    #[error("peer did not respond")]
     NoAnswer(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The answer cannot be written to the disk of this node.
-    #[error("the answer cannot be written")]
+    /// The response cannot be written to this node's disk.
+    #[error("failed to write the peer's response to disk")]
     Disk(#[source] io::Error),
 }
 
@@ -70,8 +70,8 @@ impl From<io::Error> for CallError {
     }
 }
 
-/// The other nodes: those of the membership once there is one, before that those of the settings. Clones share the
-/// connections.
+/// The clients for the other nodes: the members, or the configured nodes if there is no membership yet. Clones share
+/// the connections.
 #[derive(Clone)]
 pub(crate) struct Peers(Arc<Inner>);
 
@@ -88,7 +88,7 @@ struct KnownPeers {
     connections: BTreeMap<NodeId, Connections>,
 }
 
-/// Votes, appends and heartbeats do not queue behind snapshots and proposals.
+/// Two connections, so that votes, appends and heartbeats do not queue behind snapshots and proposals.
 struct Connections {
     address: String,
     raft: Channel,
@@ -96,7 +96,7 @@ struct Connections {
 }
 
 impl Peers {
-    /// Makes no connection yet.
+    /// Validates the configured addresses without connecting.
     pub(crate) fn new(settings: &Settings, tls: &PeerTls) -> Result<Self, StartError> {
         for (node, address) in &settings.peers {
             endpoint(address).map_err(|error| {
@@ -106,22 +106,22 @@ impl Peers {
         Ok(Self(Arc::new(Inner { settings: settings.clone(), tls: tls.clone(), known: Mutex::default() })))
     }
 
-    /// The other members; before there is a membership, those of the settings.
+    /// Returns the other members, or the other configured nodes if there is no membership yet.
     pub(crate) fn members(&self) -> Vec<NodeId> {
         let known = lock(&self.0.known);
         let members = known.members.as_ref().unwrap_or(&self.0.settings.peers);
         members.keys().copied().filter(|node| *node != self.0.settings.node).collect()
     }
 
-    /// The other members and the nodes of the settings. A node that was away for long may know only members that have
-    /// left, and must still find one that is there.
+    /// Returns the other members and the configured nodes. A node that was down for a long time may know only members
+    /// that have since left, and must still be able to find a current one.
     pub(crate) fn all(&self) -> Vec<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.members().into_iter().collect();
         nodes.extend(self.0.settings.peers.keys().filter(|node| **node != self.0.settings.node));
         nodes.into_iter().collect()
     }
 
-    /// Takes over a new membership. An empty one says nothing.
+    /// Replaces the known members. An empty map is ignored.
     pub(crate) fn set_members(&self, members: BTreeMap<NodeId, String>) {
         if members.is_empty() {
             return;
@@ -131,7 +131,7 @@ impl Peers {
         known.members = Some(members);
     }
 
-    /// Adds a node that Raft is about to call, before [`Peers::set_members`] names it.
+    /// Adds a node that Raft is about to call, before [`Peers::set_members`] has registered it.
     pub(super) fn add_member(&self, node: NodeId, address: &str) {
         let mut known = lock(&self.0.known);
         if let Some(members) = &mut known.members {
@@ -147,7 +147,7 @@ impl Peers {
         self.connect(node, |connections| client(&connections.raft))
     }
 
-    /// For snapshots, proposals and everything else that may be long or late.
+    /// For snapshots, proposals and all other large or slow calls.
     pub(super) fn bulk_client(&self, node: NodeId) -> Result<PeerClient<Channel>, CallError> {
         self.connect(node, |connections| client(&connections.bulk))
     }
@@ -156,7 +156,7 @@ impl Peers {
         let Inner { settings, tls, .. } = &*self.0;
         let mut known = lock(&self.0.known);
         let KnownPeers { members, connections } = &mut *known;
-        // The own settings win: this node may reach another by a different address than the others do.
+        // The local settings take precedence, because this node may reach a peer at a different address than others do.
         let address = settings.peers.get(&node).or_else(|| members.as_ref()?.get(&node));
         let address = address
             .filter(|_| node != settings.node)
@@ -191,8 +191,8 @@ impl Peers {
         Ok(response.results.into_iter().map(wire::read_proposal_result).collect())
     }
 
-    /// Asks `leader` for the entry that a linearizable read must wait for. The inner error has the leader that it
-    /// knows.
+    /// Asks `leader` for the entry that a linearizable read must wait for. If that node is not the leader, the inner
+    /// error contains the leader that it knows of.
     pub(crate) async fn read_index(
         &self,
         leader: NodeId,
@@ -214,7 +214,7 @@ impl Peers {
         Ok(wire::read_peer_info(within(timeout, client.describe(request)).await?)?)
     }
 
-    /// Asks `leader` to take `node` in again with a new storage.
+    /// Asks `leader` to add `node` again with a new storage.
     pub(crate) async fn rejoin(
         &self,
         leader: NodeId,
@@ -238,7 +238,7 @@ impl Peers {
         Ok(wire::read_operation_result(response))
     }
 
-    /// Fetches ledger entries above `after`; empty at the end of `node`'s ledger.
+    /// Fetches ledger entries after sequence number `after`. Returns no entries at the end of `node`'s ledger.
     pub(crate) async fn fetch_ledger(
         &self,
         node: NodeId,
@@ -250,16 +250,16 @@ impl Peers {
         Ok(wire::read_ledger(&response.entries)?)
     }
 
-    /// Fetches a snapshot that reaches at least to `covers`. It is complete, but not yet adopted.
+    /// Fetches a snapshot that includes the entry at index `covers`. The file is complete, but not yet adopted.
     pub(crate) async fn fetch_snapshot(
         &self,
         node: NodeId,
         covers: u64,
-        folder: &Arc<SnapshotFolder>,
+        dir: &Arc<SnapshotFolder>,
     ) -> Result<SnapshotFile, CallError> {
         let mut client = self.bulk_client(node)?;
         let fetch = async {
-            let snapshots = Arc::clone(folder);
+            let snapshots = Arc::clone(dir);
             let partial = blocking(move || snapshots.partial()).await.map_err(CallError::Disk)?;
             let request =
                 v1::PeerFetchSnapshotRequest { covers, held_head: partial.head, held_frames: partial.frames };
@@ -267,7 +267,7 @@ impl Peers {
             let first =
                 parts.message().await?.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
             let head = wire::read_head(first)?;
-            let receiver = folder.receive(head.head, head.skip, |_| {});
+            let receiver = dir.receive(head.head, head.skip, |_| {});
             let received = async {
                 while let Some(part) = parts.message().await? {
                     if !receiver.push(wire::read_frame(part)?).await {
@@ -276,9 +276,9 @@ impl Peers {
                 }
                 Ok::<_, CallError>(())
             };
-            if let Err(cut_short) = received.await {
+            if let Err(error) = received.await {
                 receiver.cancel().await.map_err(receive_error)?;
-                return Err(cut_short);
+                return Err(error);
             }
             receiver.finish().await.map_err(receive_error)
         };
@@ -288,13 +288,13 @@ impl Peers {
     }
 }
 
-/// Invalid data is the fault of the peer, everything else that of the disk.
+/// Attributes invalid data to the peer, and every other error to the local disk.
 fn receive_error(error: io::Error) -> CallError {
     if error.kind() == io::ErrorKind::InvalidData { error.into() } else { CallError::Disk(error) }
 }
 
-/// Plain HTTP for tonic, because the connector speaks TLS. It is also the connector that gives up: a timeout of tonic
-/// looks as if the request might have been sent.
+/// Uses the `http` scheme, because the connector handles TLS. The connector also enforces the connect timeout, because
+/// a tonic timeout would not show that the request was never sent.
 fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -310,13 +310,13 @@ fn client(channel: &Channel) -> PeerClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES)
 }
 
-/// After the timeout the request may still be carried out.
+/// Awaits `call` with a timeout. The request may still be executed after the timeout.
 pub(super) async fn within<T>(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, CallError> {
     match tokio::time::timeout(timeout, call).await {
         Ok(response) => Ok(response?.into_inner()),
-        Err(_) => Err(CallError::from(Status::new(Code::DeadlineExceeded, "deadline passed"))),
+        Err(_) => Err(CallError::from(Status::new(Code::DeadlineExceeded, "deadline exceeded"))),
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the messages of peers for a fuzzer.
+//! Decodes peer messages for the fuzzer.
 
 use api::v1;
 use prost::Message;
@@ -6,7 +6,7 @@ use prost::Message;
 use super::wire;
 use crate::machine::Frame;
 
-/// The first byte chooses the message.
+/// The first byte selects the message type.
 pub(crate) fn message(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     match kind % 14 {

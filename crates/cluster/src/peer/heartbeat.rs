@@ -1,5 +1,5 @@
-//! When this node last heard from a leader. Raft names the last leader until it has been replaced: a node that asks the
-//! others before it campaigns (pre-vote) stays in the old term as long as they do not answer.
+//! Tracks when this node last heard from a leader. Raft's metrics cannot tell: they report the last leader until it is
+//! replaced, and with pre-vote a node stays in the old term for as long as its peers do not respond.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_counts_for_a_while_and_there_is_none_before_the_first() {
+    fn only_a_recorded_and_recent_heartbeat_counts() {
         let hour = Duration::from_secs(3_600);
         let heartbeat = LastHeartbeat::default();
         assert!(!heartbeat.is_within(hour));

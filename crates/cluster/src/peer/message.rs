@@ -1,4 +1,4 @@
-//! What nodes ask each other and answer. [`super::wire`] converts it from and to the messages of the peer port.
+//! The requests and responses that nodes exchange. [`super::wire`] converts them to and from protobuf messages.
 
 use std::collections::BTreeMap;
 
@@ -8,32 +8,32 @@ use uuid::Uuid;
 use super::PeerStatus;
 use crate::raft::{AckedPosition, Member, StoredMembership, term_and_index};
 
-/// What a node says about itself and the others.
+/// A node's report about itself and its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerInfo {
     pub(crate) node: NodeId,
-    /// Whether it has a log, and so belongs to a cluster.
+    /// Whether the node has a log, and therefore belongs to a cluster.
     pub(crate) initialised: bool,
     pub(crate) storage: Uuid,
     pub(crate) membership: MembershipView,
     /// How far the storages of all members are known to have acknowledged the log.
     pub(crate) acked: BTreeMap<Uuid, AckedPosition>,
-    /// Digests of its state, by index of the entry.
+    /// Digests of the node's state, by log index.
     pub(crate) digests: BTreeMap<u64, [u8; 32]>,
     pub(crate) disk_full: bool,
-    /// The time that it trusts.
+    /// The node's trusted time.
     pub(crate) time: Time,
     pub(crate) follows_wall_clock: bool,
-    /// Why the node that asked was removed from the cluster, if it was.
+    /// The reason why the calling node was removed from the cluster, if it was.
     pub(crate) removed: Option<String>,
-    /// What it hears from the others, if it leads.
+    /// The status of each of the node's peers, if it is the leader.
     pub(crate) peers: BTreeMap<NodeId, PeerStatus>,
-    /// The highest feature level that its program knows.
+    /// The highest feature level that the node supports.
     pub(crate) level: Level,
 }
 
 impl PeerInfo {
-    /// What a node says that knows nothing but its membership.
+    /// Creates a report that contains only a membership, with defaults for everything else.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn of(node: NodeId, storage: Uuid, membership: MembershipView) -> Self {
         Self {
@@ -78,68 +78,67 @@ impl From<&StoredMembership> for MembershipView {
 }
 
 impl MembershipView {
-    /// Whether `node` votes with `storage`.
+    /// Returns whether `node` is a voter with `storage`.
     ///
-    /// In a node's own log this decides whether it may campaign. A node that catches up passes through all former
-    /// memberships, and where the cluster once was this node alone, Raft takes it for a majority. Those memberships
-    /// name the storage that it had then.
+    /// Applied to a node's own log, this decides whether the node may campaign. A node that is catching up replays all
+    /// earlier memberships. If one of them consisted of this node alone, Raft would treat the node as a majority.
+    /// Comparing the storage prevents that, because those memberships list the node's previous storage.
     pub(crate) fn has_voter(&self, node: NodeId, storage: Uuid) -> bool {
         self.members.get(&node).is_some_and(|member| member.voter && member.storage == storage)
     }
 }
 
-/// What the leader did for a node that wants to rejoin.
+/// The leader's response to a rejoin request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RejoinResult {
     Voter,
     Learner {
-        /// Entries that it lacks.
+        /// How many entries the learner is behind.
         lag: u64,
         /// Whether it stays a learner until an operator promotes it.
         stays: bool,
     },
-    /// With the leader, if it is known.
+    /// Contains the leader, if it is known.
     NotLeader(Option<NodeId>),
     Refused(String),
 }
 
-/// What a node is asked to do on behalf of an operator.
+/// An operator request to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeRequest {
-    /// The leader: transfer leadership to this voter.
+    /// Asks the leader to transfer leadership to this voter.
     TransferLeadership(NodeId),
-    /// A node that does not vote: rejoin as a learner.
+    /// Permits an excluded node to rejoin as a learner.
     PermitRejoin,
-    /// The leader: work on the membership.
+    /// Asks the leader to change or check the membership.
     Membership(MembershipRequest),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MembershipRequest {
     Promote(NodeId),
-    /// Says whether the node could be removed now.
+    /// Checks whether the node can be removed now.
     CheckRemoval(NodeId),
     Remove(NodeId),
 }
 
-/// A [`NodeRequest`] was not carried out.
+/// The reason why a [`NodeRequest`] was not executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OperationError {
-    /// With the leader, if it is known.
+    /// Contains the leader, if it is known.
     NotLeader(Option<NodeId>),
     Refused(String),
 }
 
-/// What became of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalResult {
     /// Committed in the entry at this index, and applied by the leader.
     Committed(Outcome, u64),
-    /// Not proposed, because this node does not lead; with the leader, if it is known.
+    /// Not proposed, because this node is not the leader. Contains the leader, if it is known.
     NotLeader(Option<NodeId>),
-    /// It may have been committed.
+    /// The command may have been committed.
     Unknown,
-    /// Not proposed, because the leader does not know the command.
+    /// Not proposed, because the leader does not support the command.
     Unsupported(String),
     /// Not proposed, because the disk of the leader is full.
     DiskFull,

@@ -1,4 +1,4 @@
-//! The peer port: how the nodes of one cluster find, authenticate and talk to each other. What a node answers is in
+//! The peer port: how the nodes of a cluster find, authenticate and call each other. The server side is in
 //! `node/peer_service.rs`.
 
 mod admission;
@@ -28,7 +28,7 @@ pub(crate) use survey::{ask_all, ask_until};
 pub(crate) use tls::PeerTls;
 pub use tls::RefusedPeer;
 
-/// Longest message. An append has at most 2 MiB of entries, or one entry; a frame of a snapshot at most 3 MiB.
+/// Maximum message size. An append has at most 2 MiB of entries, or a single entry. A snapshot frame has at most 3 MiB.
 pub(crate) const MESSAGE_BYTES: usize = 8 * 1024 * 1024;
-/// The header with the storage that a message for Raft is addressed to: its UUID as text.
+/// The header that carries the UUID of the storage that a Raft message is addressed to.
 pub(crate) const STORAGE_HEADER: &str = "revolve-storage";

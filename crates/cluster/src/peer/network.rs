@@ -1,4 +1,4 @@
-//! How openraft reaches the other nodes.
+//! openraft's network interface, implemented over the peer port.
 
 use std::{
     io,
@@ -36,9 +36,9 @@ use crate::{
     raft::{LogId, Member, TypeConfig, Vote},
 };
 
-/// Longest time for a node to check what it has received of a snapshot before.
+/// Timeout for a peer to verify the part of a snapshot that it received earlier.
 const PARTIAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Frames of a snapshot read ahead of the network.
+/// Snapshot frames that are read ahead of the network.
 const FRAMES_AHEAD: usize = 2;
 
 #[derive(Clone)]
@@ -50,7 +50,7 @@ pub(crate) struct NetworkFactory {
 }
 
 impl NetworkFactory {
-    /// A peer that does not answer an append within `append_timeout` counts as unreachable.
+    /// A peer that does not respond to an append within `append_timeout` counts as unreachable.
     pub(crate) const fn new(
         node: NodeId,
         peers: Peers,
@@ -70,16 +70,16 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// Calls one node.
+/// The Raft client for one peer.
 pub(crate) struct NetworkClient {
     factory: NetworkFactory,
     target: NodeId,
-    /// The storage that the membership names: the node must not answer with another one.
+    /// The storage registered in the membership. The peer must reject requests if it has a different one.
     storage: Uuid,
 }
 
 impl NetworkClient {
-    /// Adds the storage that the request is addressed to.
+    /// Builds a request with the target storage in its header.
     fn addressed<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let storage = self.storage.to_string();
@@ -88,8 +88,8 @@ impl NetworkClient {
         request
     }
 
-    /// Records what a follower acknowledges. One that has lost entries which it acknowledged to this leader counts as
-    /// unreachable: it must not take part, and Raft relies on acknowledged entries to stay.
+    /// Records a follower's acknowledgement. A follower that has lost entries that it acknowledged to this leader is
+    /// treated as unreachable, because Raft relies on acknowledged entries never being lost.
     fn check_appended(
         &self,
         term: u64,
@@ -133,7 +133,7 @@ impl NetworkClient {
     }
 }
 
-/// After `Unreachable` openraft backs off; it would retry after a `NetworkError` at once.
+/// openraft backs off after `Unreachable`, whereas it would retry a `NetworkError` immediately.
 fn unreachable(error: CallError) -> Unreachable<TypeConfig> {
     tracing::debug!(error = &error as &dyn std::error::Error, "peer is unreachable");
     Unreachable::new(&error)
@@ -147,14 +147,14 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut answers = self.stream_append(Box::pin(stream::once(async { request })), option).await?;
-        let answer =
-            answers.next().await.unwrap_or_else(|| Err(Unreachable::from_string("no answer").into()))?;
-        Ok(answer.into())
+        let mut responses = self.stream_append(Box::pin(stream::once(async { request })), option).await?;
+        let response =
+            responses.next().await.unwrap_or_else(|| Err(Unreachable::from_string("no response").into()))?;
+        Ok(response.into())
     }
 
-    /// Waits for the first request before it calls the peer: openraft backs off inside the stream of requests, so an
-    /// unreachable peer would otherwise be called again and again without a pause.
+    /// Waits for the first request before it calls the peer. openraft backs off inside the request stream, so an
+    /// unreachable peer would otherwise be called in a tight loop.
     fn stream_append<'s, Requests>(
         &'s mut self,
         mut requests: Requests,
@@ -171,8 +171,8 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
     {
         Box::pin(async move {
             let timeout = self.factory.append_timeout.max(option.hard_ttl());
-            let unanswered = Arc::new(AtomicU64::new(0));
-            let counter = Arc::clone(&unanswered);
+            let in_flight = Arc::new(AtomicU64::new(0));
+            let counter = Arc::clone(&in_flight);
             let Some(first) = requests.next().await else {
                 return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>);
             };
@@ -182,18 +182,18 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
                 wire::write_append_request(&request)
             });
             let mut client = self.factory.peers.raft_client(self.target).map_err(unreachable)?;
-            let answers =
+            let responses =
                 within(timeout, client.append(self.addressed(requests))).await.map_err(unreachable)?;
-            let late = self.timeout(RPCTypes::AppendEntries, timeout);
+            let timeout_error = self.timeout(RPCTypes::AppendEntries, timeout);
             let client = &*self;
-            let results = stream::unfold(Some((answers, unanswered)), move |open| {
-                let late = late.clone();
+            let results = stream::unfold(Some((responses, in_flight)), move |open| {
+                let timeout_error = timeout_error.clone();
                 async move {
-                    let (mut answers, unanswered) = open?;
-                    let result = next_answer(&mut answers, &unanswered, late).await?;
+                    let (mut responses, in_flight) = open?;
+                    let result = next_answer(&mut responses, &in_flight, timeout_error).await?;
                     let result = client.check_appended(term, result);
                     let continues = matches!(result, Ok(Ok(_)));
-                    Some((result, continues.then_some((answers, unanswered))))
+                    Some((result, continues.then_some((responses, in_flight))))
                 }
             });
             Ok(Box::pin(results) as BoxStream<'s, _>)
@@ -250,31 +250,31 @@ impl RaftNetworkV2<TypeConfig> for NetworkClient {
     }
 }
 
-/// The next answer of a follower, or an error when a request is unanswered for too long. A stream without requests may
-/// stay silent.
+/// Returns the follower's next response, or an error if a request has been pending for too long. A stream with no
+/// pending requests may stay silent indefinitely.
 async fn next_answer(
-    answers: &mut tonic::Streaming<api::v1::PeerAppendResponse>,
-    unanswered: &AtomicU64,
-    late: Timeout<TypeConfig>,
+    responses: &mut tonic::Streaming<api::v1::PeerAppendResponse>,
+    in_flight: &AtomicU64,
+    timeout_error: Timeout<TypeConfig>,
 ) -> Option<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> {
-    let mut unanswered_before = 0;
+    let mut in_flight_before = 0;
     loop {
-        match tokio::time::timeout(late.timeout, answers.message()).await {
-            Ok(Ok(Some(answer))) => {
-                unanswered.fetch_sub(1, Ordering::Relaxed);
-                let result = wire::read_append_response(answer);
+        match tokio::time::timeout(timeout_error.timeout, responses.message()).await {
+            Ok(Ok(Some(response))) => {
+                in_flight.fetch_sub(1, Ordering::Relaxed);
+                let result = wire::read_append_response(response);
                 return Some(result.map_err(|error| Unreachable::new(&error).into()));
             }
             Ok(Ok(None)) => return None,
             Ok(Err(status)) => return Some(Err(unreachable(status.into()).into())),
-            Err(_) if unanswered_before > 0 => return Some(Err(late.into())),
-            Err(_) => unanswered_before = unanswered.load(Ordering::Relaxed),
+            Err(_) if in_flight_before > 0 => return Some(Err(timeout_error.into())),
+            Err(_) => in_flight_before = in_flight.load(Ordering::Relaxed),
         }
     }
 }
 
-/// Reads a snapshot on a thread of its own, without the first `skip` frames, which the receiver has. After a damaged
-/// frame it stops, and the receiver notices that the snapshot is incomplete.
+/// Reads a snapshot on a blocking thread, skipping the first `skip` frames, which the receiver already has. Stops at a
+/// damaged frame; the receiver then detects that the snapshot is incomplete.
 pub(crate) fn read_ahead(
     file: SnapshotFile,
     vote: Option<Vote>,
@@ -294,7 +294,7 @@ pub(crate) fn read_ahead(
             Ok(())
         };
         if let Err(error) = read() {
-            tracing::error!(%error, "the newest snapshot cannot be read and cannot be sent");
+            tracing::error!(%error, "failed to send the newest snapshot: it cannot be read");
         }
     });
     receiver
@@ -322,14 +322,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_without_a_connection_was_not_sent() {
-        // The kernel accepts connections to this one, and nobody answers on them.
+        // The kernel accepts connections to this listener, but nothing responds on them.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         for address in [silent.local_addr().unwrap(), closed] {
             let (settings, peers) = peers(address.to_string());
-            let answer = peers.propose(NodeId(2), Vec::new(), Vec::new(), 10 * settings.timing.election_min);
-            let answer = answer.await.map(drop);
-            assert!(matches!(answer, Err(CallError::NotSent(_))), "{address}: {answer:?}");
+            let response =
+                peers.propose(NodeId(2), Vec::new(), Vec::new(), 10 * settings.timing.election_min);
+            let response = response.await.map(drop);
+            assert!(matches!(response, Err(CallError::NotSent(_))), "{address}: {response:?}");
         }
     }
 
@@ -341,8 +342,8 @@ mod tests {
         let mut factory = NetworkFactory::new(NodeId(1), peers, acked, settings.timing.election_max);
         let mut client = factory.new_client(2, &Member::default()).await;
 
-        let asked = Arc::new(AtomicBool::new(false));
-        let flag = Arc::clone(&asked);
+        let polled = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&polled);
         let requests = stream::once(async move {
             flag.store(true, Ordering::Relaxed);
             AppendEntriesRequest::<TypeConfig> {
@@ -352,9 +353,9 @@ mod tests {
                 leader_commit: None,
             }
         });
-        let answer =
+        let response =
             client.stream_append(Box::pin(requests), RPCOption::new(settings.timing.heartbeat)).await;
-        assert!(matches!(answer.map(drop), Err(RPCError::Unreachable(_))));
-        assert!(asked.load(Ordering::Relaxed), "the back-off is inside the stream of requests");
+        assert!(matches!(response.map(drop), Err(RPCError::Unreachable(_))));
+        assert!(polled.load(Ordering::Relaxed), "the back-off is inside the stream of requests");
     }
 }

@@ -7,30 +7,30 @@ use openraft::{Instant as _, RaftMetrics};
 
 use crate::raft::TypeConfig;
 
-/// A peer is reachable if it has answered within this many heartbeats.
+/// A peer is reachable if it has responded within this many heartbeats.
 const REACHABLE_HEARTBEATS: u32 = 10;
 
-/// What the leader hears from another node.
+/// The leader's view of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Whether it has answered lately.
+    /// Whether the peer has responded recently.
     pub reachable: bool,
     /// The index up to which its log is known to match.
     pub matched: Option<u64>,
-    /// Time since its last answer; `None` if it never answered this leader.
+    /// Time since the peer's last response, or `None` if it has never responded to this leader.
     pub silent_for: Option<Duration>,
 }
 
-/// What the other nodes said last.
+/// The latest reports from the other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {
-    /// What the leader hears. Empty when there is none, and when this node leads.
+    /// The peer statuses that the leader reported. Empty if there is no leader or this node is the leader.
     pub(crate) heard_by_leader: BTreeMap<NodeId, PeerStatus>,
-    /// The highest feature levels that their programs know.
+    /// The highest feature level that each peer supports.
     pub(crate) levels: BTreeMap<NodeId, Level>,
 }
 
-/// What this node hears from the others. Empty if it does not lead.
+/// Returns the status of each peer. Empty unless this node is the leader.
 pub(crate) fn peer_statuses(
     metrics: &RaftMetrics<TypeConfig>,
     heartbeat: Duration,
@@ -40,8 +40,8 @@ pub(crate) fn peer_statuses(
     replication
         .filter(|(node, _)| **node != metrics.id)
         .map(|(node, matched)| {
-            let answered = metrics.heartbeat.as_ref().and_then(|answered| answered.get(node)?.as_ref());
-            let silent_for = answered.map(|at| at.into_inner().elapsed());
+            let last_response = metrics.heartbeat.as_ref().and_then(|times| times.get(node)?.as_ref());
+            let silent_for = last_response.map(|at| at.into_inner().elapsed());
             let reachable = silent_for.is_some_and(|silence| silence < timeout);
             (NodeId(*node), PeerStatus { reachable, matched: matched.map(|id| id.index), silent_for })
         })

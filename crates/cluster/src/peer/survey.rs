@@ -1,4 +1,4 @@
-//! Asks the other nodes what they know.
+//! Polls the other nodes for their [`PeerInfo`].
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use tokio::time::{Instant, timeout_at};
 use super::{PeerInfo, Peers};
 use crate::clock::{Clock, PeerClock, difference};
 
-/// Short, because a node that is starting answers a little later: it is asked again, and must not delay the answers of
-/// the others.
+/// Kept short so that a node that is still starting does not delay the other responses. It is polled again later.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time for the remaining answers once there are enough: when all nodes start again, one may be far behind.
+/// How long to wait for the remaining responses once there are enough. After a full restart, one node may start much
+/// later.
 const LATE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Asks all of `nodes` at once, returns the answers that came, and compares the clock with theirs.
+/// Polls all `nodes` concurrently, compares this node's clock with theirs, and returns the responses that arrived.
 pub(crate) async fn ask_all(peers: &Peers, nodes: Vec<NodeId>, clock: &Clock) -> Vec<PeerInfo> {
     ask_until(peers, nodes, clock, |_| false).await
 }
 
-/// Like [`ask_all`], but does not wait long for the remaining answers once `is_enough`.
+/// Like [`ask_all`], but waits only briefly for the remaining responses once `is_enough` returns true.
 pub(crate) async fn ask_until(
     peers: &Peers,
     nodes: Vec<NodeId>,
@@ -28,30 +28,36 @@ pub(crate) async fn ask_until(
     is_enough: impl Fn(&[PeerInfo]) -> bool,
 ) -> Vec<PeerInfo> {
     let cluster_size = nodes.len() + 1;
-    let ask = async |node| {
-        let asked = clock.now();
+    let poll = async |node| {
+        let sent_at = clock.now();
         let info = peers.describe(node, ANSWER_TIMEOUT).await.ok()?;
-        // The answer was written about half way between question and arrival.
-        let here = Time(asked.0.midpoint(clock.now().0));
-        let peer_clock =
-            PeerClock { ahead_ms: difference(info.time, here), follows_wall_clock: info.follows_wall_clock };
+        // Assume that the peer read its clock halfway through the round trip.
+        let local_time = Time(sent_at.0.midpoint(clock.now().0));
+        let peer_clock = PeerClock {
+            ahead_ms: difference(info.time, local_time),
+            follows_wall_clock: info.follows_wall_clock,
+        };
         Some((info, peer_clock))
     };
     let (mut infos, mut clocks) = (Vec::new(), Vec::new());
-    let take = |answer: Option<(PeerInfo, PeerClock)>| {
-        if let Some((info, clock)) = answer {
+    let on_response = |response: Option<(PeerInfo, PeerClock)>| {
+        if let Some((info, clock)) = response {
             clocks.push((info.node, clock));
             infos.push(info);
         }
         is_enough(&infos)
     };
-    collect(nodes.into_iter().map(ask).collect(), take).await;
+    collect(nodes.into_iter().map(poll).collect(), on_response).await;
     clock.compare(&clocks, cluster_size);
     infos
 }
 
-/// Hands the results to `take`. Once that returns true the remaining ones have [`LATE_TIMEOUT`].
-async fn collect<T>(mut pending: FuturesUnordered<impl Future<Output = T>>, mut take: impl FnMut(T) -> bool) {
+/// Passes each result to `on_response`. Once that returns true, waits at most [`LATE_TIMEOUT`] for the remaining
+/// results.
+async fn collect<T>(
+    mut pending: FuturesUnordered<impl Future<Output = T>>,
+    mut on_response: impl FnMut(T) -> bool,
+) {
     let mut deadline = None;
     loop {
         let next = async {
@@ -60,8 +66,8 @@ async fn collect<T>(mut pending: FuturesUnordered<impl Future<Output = T>>, mut 
                 None => pending.next().await,
             }
         };
-        let Some(answer) = next.await else { return };
-        if take(answer) && deadline.is_none() {
+        let Some(response) = next.await else { return };
+        if on_response(response) && deadline.is_none() {
             deadline = Some(Instant::now() + LATE_TIMEOUT);
         }
     }
@@ -74,21 +80,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_node_is_not_waited_for_once_there_are_enough_answers() {
-        let answer = |node: Option<u8>| async move {
+    async fn a_silent_node_is_not_waited_for_once_there_are_enough_responses() {
+        let response = |node: Option<u8>| async move {
             match node {
                 Some(node) => node,
                 None => future::pending().await,
             }
         };
-        let mut answers = Vec::new();
-        let pending = [None, Some(1), Some(2)].into_iter().map(answer).collect();
+        let mut responses = Vec::new();
+        let pending = [None, Some(1), Some(2)].into_iter().map(response).collect();
         collect(pending, |node| {
-            answers.push(node);
+            responses.push(node);
             true
         })
         .await;
-        answers.sort_unstable();
-        assert_eq!(answers, [1, 2]);
+        responses.sort_unstable();
+        assert_eq!(responses, [1, 2]);
     }
 }

@@ -1,5 +1,5 @@
-//! Mutual TLS on the peer port. Every node derives the same certificate authority from the root key and issues itself a
-//! certificate, which it renews: any node with the root key is admitted, unless it was revoked.
+//! Mutual TLS on the peer port. Every node derives the same certificate authority from the root key, and issues and
+//! renews its own certificate. Any node that has the root key is therefore admitted, unless it was revoked.
 
 use std::{
     collections::BTreeSet,
@@ -23,13 +23,13 @@ use tonic::transport::{Channel, Endpoint};
 use crate::{error::StartError, machine::StateView, sync::lock};
 
 const PROTOCOL: &str = "h2";
-/// Follows the name of a node in its certificate.
+/// Appended to a node's name to form the host name in its certificate.
 const HOST_SUFFIX: &str = ".peer.revolve";
-/// Longest wait between two checks whether the certificate must be renewed, because the trusted time may change.
+/// Maximum interval between renewal checks. It is short because the trusted time may change.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Wait after a failed renewal.
+/// Delay before retrying a failed renewal.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// Refusals that may wait for a slow subscriber.
+/// Refusals that are buffered for a slow subscriber.
 const REFUSALS: usize = 64;
 
 /// A connection or a call that was refused on the peer port.
@@ -98,7 +98,7 @@ impl PeerTls {
         })))
     }
 
-    /// Replaces the root keys, see [`PeerTls::new`]. Open connections stay.
+    /// Replaces the root keys; see [`PeerTls::new`]. Open connections are not affected.
     pub(crate) fn set_root_keys(&self, root_keys: &[&[u8; 32]]) -> Result<(), TlsError> {
         let mut authorities = derive(root_keys)?;
         self.0.trust.replace(&authorities)?;
@@ -124,7 +124,7 @@ impl PeerTls {
                 self.renew().map_or_else(
                     |error| {
                         let error = &error as &dyn std::error::Error;
-                        tracing::error!(error, expires = %self.expires(), "the peer certificate cannot be renewed");
+                        tracing::error!(error, expires = %self.expires(), "failed to renew the peer certificate");
                         RETRY_AFTER
                     },
                     |()| {
@@ -146,13 +146,13 @@ impl PeerTls {
     pub(crate) fn apply_revocations(&self, state: &State) {
         let hosts: BTreeSet<String> =
             state.revoked_nodes().iter().map(|(node, _)| host_name(*node)).collect();
-        let cut = self.0.connections.revoke(BTreeSet::new(), hosts);
-        if cut > 0 {
-            tracing::warn!(connections = cut, "connections of a revoked node were cut");
+        let closed = self.0.connections.revoke(BTreeSet::new(), hosts);
+        if closed > 0 {
+            tracing::warn!(connections = closed, "closed the connections of a revoked node");
         }
         if state.revoked_nodes().contains(&self.0.node) {
             tracing::error!(
-                "the certificates of this node are revoked: the others do not let it in any more"
+                "this node's certificates are revoked; its peers no longer accept its connections"
             );
         }
     }
@@ -165,9 +165,9 @@ impl PeerTls {
         self.0.connections.keep_good(&self.0.clock, changes, version, apply, shutdown).await;
     }
 
-    /// The age at which a connection is closed gracefully, so that the next one is made with new certificates. As a
-    /// certificate is renewed when a third of its lifetime is left, none expires before that; only streams of Raft last
-    /// longer, are cut when it does, and begin again.
+    /// Returns the age at which a connection is closed gracefully, so that its replacement uses fresh certificates. A
+    /// certificate is renewed when a third of its lifetime is left, so it cannot expire before the connection reaches
+    /// this age. Only Raft streams last longer; they are closed when the certificate expires, and then reopened.
     pub(crate) fn connection_age(&self) -> Duration {
         self.0.lifetime / 4
     }
@@ -204,24 +204,25 @@ impl PeerTls {
         self.0.refused.subscribe()
     }
 
-    /// Whether a message in the name of `node` came with its certificate. The signature was checked when the connection
-    /// was made.
+    /// Returns whether a message that claims to be from `node` was sent with that node's certificate. The signature was
+    /// verified during the handshake.
     pub(crate) fn is_from(&self, certificates: Option<&[CertificateDer<'static>]>, node: NodeId) -> bool {
         if belongs_to(certificates, node) {
             return true;
         }
-        let message = format!("a message in the name of `{node}` came with the certificate of another");
+        let message =
+            format!("a message that claims to be from `{node}` was sent with a different certificate");
         self.report_refusal(None, &Refusal { code: "tls_wrong_name", message });
         false
     }
 
-    /// The node that the certificate names.
+    /// Returns the node that the certificate identifies.
     pub(crate) fn caller(&self, certificates: Option<&[CertificateDer<'static>]>) -> Option<NodeId> {
         let facts = tls::facts(certificates?.first()?).ok()?;
         facts.hosts.iter().find_map(|host| host.strip_suffix(HOST_SUFFIX)?.parse().ok())
     }
 
-    /// Logs a refusal and sends it to the subscribers, equal ones once a minute.
+    /// Logs a refusal and sends it to the subscribers. Identical refusals are reported at most once a minute.
     pub(crate) fn report_refusal(&self, from: Option<SocketAddr>, refusal: &Refusal) {
         let address = from.map(|from| from.ip());
         if !self.0.throttle.is_news(address, refusal.code) {
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn another_root_key_gives_another_certificate_at_once() {
+    fn changing_the_root_key_reissues_the_certificate_immediately() {
         let tls = PeerTls::new(NodeId(1), &[&[3; 32]], Duration::from_secs(60), clock()).unwrap();
         let before = tls.0.own.facts().serial;
         tls.set_root_keys(&[&[4; 32], &[3; 32]]).unwrap();

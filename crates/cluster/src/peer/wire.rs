@@ -22,8 +22,8 @@ use crate::{
     raft::{AckedPosition, EncodedPayload, Entry, LogId, TypeConfig, Vote, entry, log_id, term_and_index},
 };
 
-fn missing(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("message of a peer lacks `{what}`"))
+fn missing(field: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("peer message is missing `{field}`"))
 }
 
 pub(crate) fn write_id(id: LogId) -> v1::PeerLogId {
@@ -294,7 +294,7 @@ pub(crate) fn read_peer_info(message: v1::PeerDescribeResponse) -> io::Result<Pe
         follows_wall_clock: !message.clock_off,
         removed: message.removed,
         peers: message.hears.into_iter().map(read_peer_status).collect(),
-        // 0 from a program that is older than feature levels.
+        // Versions that predate feature levels send 0.
         level: Level(message.feature_level).max(Level::FIRST),
     })
 }
@@ -388,7 +388,7 @@ pub(crate) fn write_proposal_result(result: ProposalResult) -> v1::PeerProposeRe
     v1::PeerProposeResult { result: Some(result), index }
 }
 
-/// [`ProposalResult::Unknown`] for a message that cannot be read, because it says nothing about what happened.
+/// Returns [`ProposalResult::Unknown`] for a malformed message, because the command may have been committed.
 pub(crate) fn read_proposal_result(message: v1::PeerProposeResult) -> ProposalResult {
     use v1::peer_propose_result::Result as Message;
     match message.result {
@@ -410,7 +410,7 @@ pub(crate) fn write_ledger(entries: &[LedgerEntry]) -> Vec<Vec<u8>> {
     entries.iter().map(write).collect()
 }
 
-/// Does not check the chain.
+/// Does not verify the hash chain.
 pub(crate) fn read_ledger(entries: &[Vec<u8>]) -> io::Result<Vec<LedgerEntry>> {
     entries.iter().map(|bytes| postcard::from_bytes(bytes).map_err(invalid_data)).collect()
 }

@@ -10,10 +10,10 @@ use model::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tracing::Span;
 
-/// Longest encoded command.
+/// Maximum size of an encoded command.
 pub const COMMAND_BYTES: usize = 1024 * 1024;
 
-/// Commands in the order they are applied: for each a 32-bit little-endian length and the encoded command.
+/// Commands in the order they are applied. Each is a 32-bit little-endian length followed by the encoded command.
 #[derive(Clone)]
 pub(crate) struct CommandBatch {
     bytes: Bytes,
@@ -41,7 +41,7 @@ pub(crate) struct Outcomes(pub(crate) Vec<Outcome>);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BatchError {
-    #[error("batch of commands is cut short")]
+    #[error("command batch is truncated")]
     CutShort,
     #[error(transparent)]
     Command(#[from] DecodeError),
@@ -63,7 +63,7 @@ impl CommandBatch {
         Self::from_bytes(bytes.freeze())
     }
 
-    /// Takes bytes from a log or a peer. Nothing is checked before [`CommandBatch::commands`].
+    /// Wraps bytes from the log or a peer. They are not validated until [`CommandBatch::commands`] is called.
     pub(crate) const fn from_bytes(bytes: Bytes) -> Self {
         Self { bytes, span: Span::none() }
     }
@@ -86,9 +86,9 @@ impl CommandBatch {
             if rest.is_empty() {
                 return None;
             }
-            let taken = split_one(rest);
-            rest = taken.map_or(&[], |(_, rest)| rest);
-            Some(taken.ok_or(BatchError::CutShort).and_then(|(one, _)| Ok(StampedCommand::decode(one)?)))
+            let split = split_one(rest);
+            rest = split.map_or(&[], |(_, rest)| rest);
+            Some(split.ok_or(BatchError::CutShort).and_then(|(one, _)| Ok(StampedCommand::decode(one)?)))
         })
     }
 }
@@ -105,7 +105,7 @@ impl fmt::Debug for CommandBatch {
 }
 
 impl fmt::Display for CommandBatch {
-    /// Only the size: commands may name people, and sealed secrets are long.
+    /// Shows only the size, because commands may contain personal data and sealed secrets are long.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "commands of {} bytes", self.bytes.len())
     }
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_come_back_in_order() {
+    fn commands_are_decoded_in_order() {
         let commands: Vec<_> = (0..5).map(tick).collect();
         let batch = join(&commands);
         let read: Vec<_> = batch.commands().collect::<Result<_, _>>().unwrap();
@@ -147,12 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_batch_is_an_error_and_not_a_shorter_batch() {
+    fn a_truncated_batch_is_an_error_and_not_a_shorter_batch() {
         let whole = join(&[tick(1), tick(2)]);
         let boundary = whole.bytes().len() / 2;
         for length in (1..whole.bytes().len()).filter(|length| *length != boundary) {
-            let cut = CommandBatch::from_bytes(whole.bytes().slice(..length));
-            assert!(cut.commands().any(|command| command.is_err()), "{length}");
+            let truncated = CommandBatch::from_bytes(whole.bytes().slice(..length));
+            assert!(truncated.commands().any(|command| command.is_err()), "{length}");
         }
     }
 }

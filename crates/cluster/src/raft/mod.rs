@@ -1,5 +1,5 @@
-//! The types that openraft is used with. The rest of the crate takes them from here, so that a new release is ported in
-//! one place.
+//! The openraft type configuration. The rest of the crate imports these aliases, so that an openraft upgrade only needs
+//! changes here.
 
 mod batch;
 mod payload;
@@ -27,8 +27,8 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<Self::Term, Self::NodeId>,
 );
 
-/// A type configuration that differs from [`TypeConfig`] in nothing but the runtime: log store and state machine run
-/// under any, so that nodes and simulations share their code.
+/// A type configuration that differs from [`TypeConfig`] only in its runtime. The log store and the state machine are
+/// generic over it, so that real and simulated nodes share their code.
 pub(crate) trait SharedTypeConfig:
     RaftTypeConfig<
         D = CommandBatch,
@@ -56,11 +56,11 @@ pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Member>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Member>;
 
-/// A member of the cluster in Raft's membership. What a node acknowledged counts for its storage: with another storage
-/// it has acknowledged nothing.
+/// A member in Raft's membership. Acknowledgements are tied to the member's storage: with a different storage, the node
+/// counts as having acknowledged nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Its peer address, `host:port`.
+    /// The peer address, `host:port`.
     pub(crate) address: String,
     pub(crate) storage: Uuid,
 }

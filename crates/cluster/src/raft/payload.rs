@@ -1,4 +1,4 @@
-//! The payload of an entry as log and peers have it.
+//! The encoding of an entry's payload in the log and on the peer port.
 
 use std::io;
 
@@ -56,7 +56,7 @@ impl EncodedPayload {
         (self.tag, self.body)
     }
 
-    /// Nothing is checked before [`EncodedPayload::into_payload`].
+    /// The parts are not validated until [`EncodedPayload::into_payload`] is called.
     pub(crate) const fn from_parts(tag: u8, body: Bytes) -> Self {
         Self { tag, body }
     }
@@ -90,7 +90,7 @@ mod tests {
     use crate::raft::Member;
 
     #[test]
-    fn payloads_survive_their_encoding() {
+    fn payloads_round_trip() {
         let nodes = BTreeMap::from([
             (1, Member::new("a:1", Uuid::from_u128(1))),
             (2, Member::new("b:2", Uuid::from_u128(2))),

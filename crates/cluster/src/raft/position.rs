@@ -1,4 +1,4 @@
-//! How far a storage goes, and how far it must still go after a restart.
+//! Log positions: where a storage's log ends, and how far it must still reach after a restart.
 
 use model::{
     mutations::{Mutation, is_mutated},
@@ -9,22 +9,22 @@ use serde::{Deserialize, Serialize};
 /// Where the log of a storage ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogPosition {
-    /// The term of its vote.
+    /// The term of the stored vote.
     pub(crate) term: u64,
-    /// Term and index of the last entry that it holds or has applied.
+    /// Term and index of the last stored or applied entry.
     pub(crate) last: Option<(u64, u64)>,
 }
 
 impl LogPosition {
-    /// What a storage whose log durably ends here has acknowledged. Entries of earlier terms do not count: the leader
-    /// of this term may still remove them.
+    /// Returns the acknowledged position of a storage whose durable log ends here. Entries from earlier terms do not
+    /// count, because the leader of this term may still remove them.
     pub(crate) fn acked(self, node: NodeId) -> AckedPosition {
         let last = self.last.filter(|(term, _)| *term == self.term);
         AckedPosition { node: node.0, term: self.term, last }
     }
 }
 
-/// The furthest that a storage is known to have acknowledged.
+/// The furthest position that a storage is known to have acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AckedPosition {
     pub(crate) node: u64,
@@ -35,13 +35,14 @@ pub(crate) struct AckedPosition {
 }
 
 impl AckedPosition {
-    /// Whether a storage whose log ends at `position` has lost something that it acknowledged.
+    /// Returns whether a storage whose log ends at `position` has lost a vote or an entry that it acknowledged.
     ///
     /// A later leader may have removed uncommitted entries, so logs are compared only within one term, where they never
     /// shrink.
     pub(crate) fn is_lost_at(&self, position: LogPosition) -> bool {
-        let went_back = position.term < self.term || position.term == self.term && position.last < self.last;
-        went_back && !is_mutated(Mutation::PromiseForgotten)
+        let rolled_back =
+            position.term < self.term || position.term == self.term && position.last < self.last;
+        rolled_back && !is_mutated(Mutation::PromiseForgotten)
     }
 
     pub(crate) fn is_beyond(&self, other: &Self) -> bool {
@@ -54,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_storage_that_went_back_has_lost_something() {
+    fn a_rolled_back_storage_has_lost_acknowledged_data() {
         let acked = AckedPosition { node: 1, term: 3, last: Some((3, 50)) };
         let is_lost = |term, last| acked.is_lost_at(LogPosition { term, last });
-        assert!(is_lost(2, Some((2, 90))), "its vote went back");
-        assert!(is_lost(3, Some((3, 49))), "its log went back");
+        assert!(is_lost(2, Some((2, 90))), "its vote was rolled back");
+        assert!(is_lost(3, Some((3, 49))), "its log was rolled back");
         assert!(is_lost(0, None), "it is empty");
         assert!(!is_lost(3, Some((3, 50))));
         assert!(!is_lost(4, Some((2, 10))), "a later leader may shorten the log");

@@ -1,4 +1,4 @@
-//! Brings a batch of proposals to the leader, whichever node that is, and the results back to the callers.
+//! Delivers a batch of proposals to the leader, whether local or remote, and returns the results to the callers.
 
 use std::{pin::pin, time::Duration};
 
@@ -20,19 +20,19 @@ use crate::{
     trace::{self, ChildSpan},
 };
 
-/// Wait before the leader is asked again, if it does not change before.
+/// Delay before trying the leader again, unless the leader changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 /// How much longer than its callers this node waits for an entry.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Tries until every proposal has a result or no caller any more.
+/// Retries until every proposal has a result or has been abandoned by its caller.
 pub(super) async fn commit_batch(context: &NodeContext, mut batch: Batch, mut slot: BatchSlot) {
     let Some(deadline) = batch.iter().map(|(_, proposal)| proposal.deadline).max() else { return };
     let mut progress = context.view.progress().subscribe();
     loop {
         slot.reacquire().await;
         let leader = progress.borrow_and_update().leader;
-        let named_leader = match leader {
+        let leader_hint = match leader {
             Some(leader) if leader == context.node() => {
                 commit_here(context, &mut batch, deadline, &mut slot).await
             }
@@ -42,7 +42,7 @@ pub(super) async fn commit_batch(context: &NodeContext, mut batch: Batch, mut sl
             }
             None => None,
         };
-        return_forwarded(&mut batch, named_leader);
+        return_forwarded(&mut batch, leader_hint);
         batch.retain(|(_, proposal)| proposal.deadline > Instant::now() && !proposal.result.is_closed());
         if batch.is_empty() || context.shutdown.is_cancelled() {
             return;
@@ -55,8 +55,8 @@ pub(super) async fn commit_batch(context: &NodeContext, mut batch: Batch, mut sl
     }
 }
 
-/// Commits the proposals as one entry. Those that were not proposed stay in `batch`. Returns the leader that Raft
-/// names.
+/// Commits the proposals as one entry. Proposals that were not proposed stay in `batch`. Returns Raft's leader hint, if
+/// any.
 async fn commit_here(
     context: &NodeContext,
     batch: &mut Batch,
@@ -87,7 +87,7 @@ async fn commit_here(
             put_back(sent, batch);
             forward.leader_id.map(NodeId)
         }
-        // Dropped without a result: their outcome is unknown.
+        // The proposals are dropped without a result, so their callers see an unknown outcome.
         Ok(Err(error)) => {
             tracing::warn!(error = &error as &dyn std::error::Error, "the outcome of an entry is unknown");
             None
@@ -96,8 +96,8 @@ async fn commit_here(
     }
 }
 
-/// Forwards the proposals to the leader. Those that were not proposed stay in `batch`. Returns the leader that the
-/// other node names.
+/// Forwards the proposals to the leader. Proposals that were not proposed stay in `batch`. Returns the remote node's
+/// leader hint, if any.
 async fn forward(
     context: &NodeContext,
     batch: &mut Batch,
@@ -116,56 +116,57 @@ async fn forward(
     let call = context.peers.propose(leader, commands, traces, timeout).instrument(span.span());
     match while_leading(context, leader, call, &mut sent, slot).await {
         Ok(results) => {
-            let mut named_leader = None;
+            let mut leader_hint = None;
             for ((bytes, proposal), result) in sent.into_iter().zip(results) {
                 if let ProposalResult::NotLeader(leader) = result {
-                    named_leader = named_leader.or(leader);
+                    leader_hint = leader_hint.or(leader);
                     put_back(vec![(bytes, proposal)], batch);
                 } else {
                     proposal.finish(result);
                 }
             }
-            named_leader
+            leader_hint
         }
         Err(CallError::NotSent(error)) => {
             tracing::debug!(error = &*error as &dyn std::error::Error, %leader, "the leader cannot be reached");
             put_back(sent, batch);
             None
         }
-        // Dropped without a result: their outcome is unknown.
+        // The proposals are dropped without a result, so their callers see an unknown outcome.
         Err(error @ (CallError::NoAnswer(_) | CallError::Disk(_))) => {
-            tracing::debug!(error = &error as &dyn std::error::Error, %leader, "the leader did not answer");
+            tracing::debug!(error = &error as &dyn std::error::Error, %leader, "the leader did not respond");
             None
         }
     }
 }
 
-/// Waits for the answer of `leader`. When it is replaced, the proposals no longer count as under way: a leader that was
-/// cut off may never answer, and one that has started again may itself wait for a free slot at this node.
+/// Waits for the response from `leader`. If the leader changes, the proposals stop counting as in flight: a partitioned
+/// leader may never respond, and a restarted one may itself be waiting for a free slot on this node.
 async fn while_leading<T>(
     context: &NodeContext,
     leader: NodeId,
-    answer: impl Future<Output = T>,
+    response: impl Future<Output = T>,
     sent: &mut Batch,
     slot: &mut BatchSlot,
 ) -> T {
-    let mut answer = pin!(answer);
+    let mut response = pin!(response);
     let mut progress = context.view.progress().subscribe();
     tokio::select! {
-        answer = &mut answer => return answer,
+        response = &mut response => return response,
         _ = progress.wait_for(|progress| progress.leader != Some(leader)) => {}
     }
     slot.release();
     sent.iter_mut().for_each(|(_, proposal)| proposal.permit = None);
-    answer.await
+    response.await
 }
 
-/// Takes the proposals whose callers still wait. From now on their outcome is unknown until there is a result.
+/// Takes the proposals whose callers are still waiting and marks them as sent. Their outcome is unknown until a result
+/// arrives.
 fn take_waiting(batch: &mut Batch) -> Batch {
     batch.drain(..).filter(|(_, proposal)| proposal.state.send()).collect()
 }
 
-/// Returns proposals that were not proposed.
+/// Puts proposals that were not proposed back into `batch`.
 fn put_back(returned: Batch, batch: &mut Batch) {
     for (bytes, proposal) in returned {
         proposal.state.take_back();
@@ -173,7 +174,7 @@ fn put_back(returned: Batch, batch: &mut Batch) {
     }
 }
 
-/// Returns forwarded proposals to their nodes, which look for the leader themselves.
+/// Rejects forwarded proposals with `NotLeader`, so that their origin nodes look for the leader themselves.
 fn return_forwarded(batch: &mut Batch, leader: Option<NodeId>) {
     let (forwarded, own) = batch.drain(..).partition::<Vec<_>, _>(|(_, proposal)| proposal.forwarded);
     *batch = own;
@@ -182,7 +183,7 @@ fn return_forwarded(batch: &mut Batch, leader: Option<NodeId>) {
     }
 }
 
-/// The traces of the proposals; empty when none has one.
+/// Returns the trace context of each proposal, or an empty list if none has one.
 fn traces(batch: &Batch) -> Vec<String> {
     if batch.iter().all(|(_, proposal)| proposal.trace.is_empty()) {
         return Vec::new();
@@ -202,7 +203,7 @@ async fn write(
     let (responder, committed, completed) = ProgressResponder::new();
     let commit = ChildSpan::new(&entry, debug_span!(target: trace::TARGET, parent: &entry, "commit"));
     raft.client_write_ff(batch, Some(responder)).await.map_err(RaftError::Fatal)?;
-    // An entry that is not committed drops the sender; `completed` says why.
+    // If the entry is not committed, the sender is dropped and `completed` returns the reason.
     let is_committed = committed.await.is_ok();
     drop(commit);
     let apply = is_committed

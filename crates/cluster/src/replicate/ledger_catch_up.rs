@@ -1,5 +1,5 @@
-//! Writes new entries of the ledger, and fetches missing ones: the node was given a snapshot in place of the log, or
-//! its files were damaged.
+//! Writes new ledger entries and fetches missing ones. Entries are missing if the node received a snapshot instead of
+//! log entries, or if its ledger files were damaged.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use model::ledger::LedgerEntry;
 use crate::{background::blocking, context::NodeContext, disk::is_disk_full, fatal::DISK_ADVICE};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Interval of writing new entries. They are made durable later, before the state is.
+/// Interval for writing new entries. They are synced later, but always before the state.
 const WRITE_EVERY: Duration = Duration::from_millis(50);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -16,19 +16,23 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn fetch_missing(context: Arc<NodeContext>) {
     let mut logged = false;
     loop {
-        // In this order: a new entry is in the ledger before it is in the state.
-        let wanted = context.view.state().ledger_head();
-        let held = context.ledger.head();
-        let is_behind = held.sequence < wanted.sequence;
+        // Read the state first, because a new entry reaches the ledger before it reaches the state.
+        let state_head = context.view.state().ledger_head();
+        let ledger_head = context.ledger.head();
+        let is_behind = ledger_head.sequence < state_head.sequence;
         if is_behind && !logged {
-            tracing::info!(held = held.sequence, wanted = wanted.sequence, "the ledger lacks entries");
+            tracing::info!(
+                held = ledger_head.sequence,
+                wanted = state_head.sequence,
+                "the ledger is missing entries"
+            );
         }
         logged = is_behind;
         let mut fetched = false;
         if is_behind {
             tokio::select! {
                 () = context.shutdown.cancelled() => return,
-                some = fetch(&context) => fetched = some,
+                progressed = fetch(&context) => fetched = progressed,
             }
         }
         if fetched {
@@ -60,12 +64,12 @@ pub(crate) async fn write_pending(context: Arc<NodeContext>) {
     }
 }
 
-/// Takes entries from one peer, and returns whether there were any.
+/// Fetches entries from one of the peers, and returns whether it received any.
 async fn fetch(context: &NodeContext) -> bool {
     let after = context.ledger.head();
-    let mut all_answered = true;
-    // The nearest entries behind a gap.
-    let mut beyond: Option<Vec<LedgerEntry>> = None;
+    let mut all_responded = true;
+    // The entries that start closest after a gap.
+    let mut after_gap: Option<Vec<LedgerEntry>> = None;
     for peer in context.peers.members() {
         match context.peers.fetch_ledger(peer, after.sequence, FETCH_TIMEOUT).await {
             Ok(entries) => match entries.first() {
@@ -74,31 +78,31 @@ async fn fetch(context: &NodeContext) -> bool {
                 }
                 Some(first) if first.sequence > after.sequence + 1 => {
                     let is_nearer = |others: &Vec<LedgerEntry>| others[0].sequence > first.sequence;
-                    if beyond.as_ref().is_none_or(is_nearer) {
-                        beyond = Some(entries);
+                    if after_gap.as_ref().is_none_or(is_nearer) {
+                        after_gap = Some(entries);
                     }
                 }
                 Some(_) | None => {}
             },
             Err(error) => {
-                tracing::debug!(error = &error as &dyn std::error::Error, %peer, "no ledger from this peer");
-                all_answered = false;
+                tracing::debug!(error = &error as &dyn std::error::Error, %peer, "failed to fetch ledger entries from this peer");
+                all_responded = false;
             }
         }
     }
-    if !all_answered {
+    if !all_responded {
         return false;
     }
-    let lost = |to: u64| {
-        tracing::error!(from = after.sequence + 1, to, "no node holds these ledger entries");
+    let log_lost = |to: u64| {
+        tracing::error!(from = after.sequence + 1, to, "no node has these ledger entries");
     };
-    if let Some(entries) = beyond {
-        lost(entries[0].sequence - 1);
+    if let Some(entries) = after_gap {
+        log_lost(entries[0].sequence - 1);
         return append(context, entries, true).await;
     }
     let head = context.view.state().ledger_head();
     if context.ledger.head() == after && head.sequence > after.sequence {
-        lost(head.sequence);
+        log_lost(head.sequence);
         context.ledger.skip_to(head);
     }
     false
@@ -109,7 +113,7 @@ async fn append(context: &NodeContext, entries: Vec<LedgerEntry>, over_gap: bool
     match blocking(move || ledger.append_fetched(entries, over_gap)).await {
         Ok(()) => true,
         Err(error) if is_disk_full(&error) => {
-            tracing::warn!(%error, "no room for the ledger: it is fetched when there is some");
+            tracing::warn!(%error, "no disk space for the ledger; it will be fetched once space is freed");
             false
         }
         Err(error) => {

@@ -1,4 +1,4 @@
-//! Takes proposals and gathers them into batches. A batch becomes one log entry, see [`super::commit`].
+//! Queues proposals and groups them into batches. Each batch becomes one log entry; see [`super::commit`].
 
 use std::{
     sync::{
@@ -24,24 +24,24 @@ use tracing::{Instrument as _, Span};
 use super::commit::commit_batch;
 use crate::{context::NodeContext, error::ProposeError, peer::ProposalResult, raft::COMMAND_BYTES, trace};
 
-/// Proposals that may be under way at the same time; others wait. openraft stalls with many more. Those that were
-/// forwarded to a former leader do not count, neither here nor for [`BATCHES_IN_FLIGHT`].
+/// Maximum number of proposals in flight; further ones wait. openraft stalls with many more. Proposals that were
+/// forwarded to a previous leader count neither here nor towards [`BATCHES_IN_FLIGHT`].
 const IN_FLIGHT: usize = 256;
-/// Batches that may be under way at the same time; meanwhile proposals gather for the next one. An entry costs three
-/// nodes about as much as ten of the commands in it, so fewer and longer ones are better.
+/// Maximum number of batches in flight. Meanwhile, proposals accumulate for the next batch. On three nodes, the
+/// overhead of an entry is about the cost of ten commands, so fewer and larger entries are more efficient.
 const BATCHES_IN_FLIGHT: usize = 1;
 const BATCH_COMMANDS: usize = 256;
 /// A batch is closed when its commands reach this many bytes.
 const BATCH_BYTES: usize = 512 * 1024;
 
 struct Origin {
-    /// Another node, which has forwarded the proposal.
+    /// Whether another node forwarded the proposal.
     forwarded: bool,
     trace: String,
 }
 
-/// Whether a proposal has left this node. A caller whose time is up must know, and a proposal without a caller must not
-/// leave.
+/// Tracks whether a proposal has been sent. A caller that times out needs to know whether its command may be committed,
+/// and an abandoned proposal must not be sent.
 #[derive(Debug, Default)]
 pub(super) struct ProposalState(AtomicU8);
 
@@ -50,17 +50,17 @@ const SENT: u8 = 1;
 const ABANDONED: u8 = 2;
 
 impl ProposalState {
-    /// Returns false if the caller has abandoned the proposal.
+    /// Marks the proposal as sent. Returns false if the caller has abandoned it.
     pub(super) fn send(&self) -> bool {
         self.change(WAITING, SENT)
     }
 
-    /// It was not proposed after all.
+    /// Reverts [`Self::send`] when the command turns out not to have been proposed.
     pub(super) fn take_back(&self) {
         self.change(SENT, WAITING);
     }
 
-    /// Returns false if the proposal was sent.
+    /// Marks the proposal as abandoned. Returns false if it has already been sent.
     fn abandon(&self) -> bool {
         self.change(WAITING, ABANDONED)
     }
@@ -79,7 +79,7 @@ pub(super) struct Proposal {
     pub(super) span: Span,
     pub(super) trace: String,
     pub(super) result: oneshot::Sender<ProposalResult>,
-    /// One of [`IN_FLIGHT`].
+    /// One of the [`IN_FLIGHT`] permits.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -98,20 +98,20 @@ pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
     /// Permits for the proposals of this node's callers.
     own: Arc<Semaphore>,
-    /// Permits for those that were forwarded by other nodes.
+    /// Permits for proposals that other nodes forwarded.
     forwarded: Arc<Semaphore>,
     shutdown: CancellationToken,
 }
 
 impl Proposer {
-    /// [`ProposalQueue::run`] works off the queue.
+    /// The caller must spawn [`ProposalQueue::run`] to process the queue.
     pub(crate) fn new(shutdown: CancellationToken) -> (Self, ProposalQueue) {
         let (queue, proposals) = mpsc::channel(2 * IN_FLIGHT);
         let semaphore = || Arc::new(Semaphore::new(IN_FLIGHT));
         (Self { queue, own: semaphore(), forwarded: semaphore(), shutdown }, ProposalQueue(proposals))
     }
 
-    /// Proposes a command of this node's caller. Returns the outcome and the index of the entry.
+    /// Proposes a command for a local caller. Returns the outcome and the index of the entry.
     pub(crate) async fn propose(
         &self,
         actor: String,
@@ -159,7 +159,7 @@ impl Proposer {
     ) -> ProposalResult {
         let deadline = Instant::now() + timeout;
         let span = trace::propose(command.command.action(), forwarded, &trace);
-        let waiting = span.clone();
+        let caller_span = span.clone();
         let state = Arc::new(ProposalState::default());
         let (sender, mut result) = oneshot::channel();
         let attempt = async {
@@ -170,9 +170,9 @@ impl Proposer {
             self.queue.send(proposal).await.ok()?;
             Some((&mut result).await)
         };
-        match tokio::time::timeout_at(deadline, attempt).instrument(waiting).await {
+        match tokio::time::timeout_at(deadline, attempt).instrument(caller_span).await {
             Ok(Some(Ok(result))) => result,
-            // Dropped without a result, or too late.
+            // The proposal was dropped without a result, or timed out.
             Ok(Some(Err(_))) | Err(_) if !state.abandon() => ProposalResult::Unknown,
             Ok(_) | Err(_) => ProposalResult::NotLeader(None),
         }
@@ -185,10 +185,10 @@ impl ProposalQueue {
     /// Gathers proposals into batches and commits them, until the node stops.
     pub(crate) async fn run(mut self, context: Arc<NodeContext>) {
         let slots = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT));
-        // The stamps of one leader never go back.
+        // A leader's timestamps never decrease.
         let mut now = Time::default();
         loop {
-            // A free slot first: while there is none, proposals gather.
+            // Acquire a slot first, so that proposals accumulate while none is free.
             let next = async {
                 let slot = BatchSlot::acquire(&slots).await;
                 Some((slot, self.0.recv().await?))
@@ -200,17 +200,17 @@ impl ProposalQueue {
                 },
                 () = context.shutdown.cancelled() => return,
             };
-            // Nor do they fall behind those of earlier leaders.
+            // Timestamps also never fall behind those of previous leaders.
             now = now.max(context.view.state().now()).max(context.clock.now());
-            let mut gathering = GatheringBatch::default();
-            gathering.add(first, now);
-            while !gathering.is_full()
+            let mut batch = GatheringBatch::default();
+            batch.add(first, now);
+            while !batch.is_full()
                 && let Ok(more) = self.0.try_recv()
             {
-                gathering.add(more, now);
+                batch.add(more, now);
             }
             let context = Arc::clone(&context);
-            tokio::spawn(async move { commit_batch(&context, gathering.proposals, slot).await });
+            tokio::spawn(async move { commit_batch(&context, batch.proposals, slot).await });
         }
     }
 }
@@ -234,7 +234,7 @@ impl GatheringBatch {
     }
 }
 
-/// One of [`BATCHES_IN_FLIGHT`].
+/// One of the [`BATCHES_IN_FLIGHT`] slots.
 pub(super) struct BatchSlot {
     slots: Arc<Semaphore>,
     permit: Option<OwnedSemaphorePermit>,
@@ -247,7 +247,7 @@ impl BatchSlot {
         slot
     }
 
-    /// Lets another batch go first.
+    /// Frees the slot for another batch.
     pub(super) fn release(&mut self) {
         self.permit = None;
     }
@@ -256,7 +256,7 @@ impl BatchSlot {
     pub(super) async fn reacquire(&mut self) {
         if self.permit.is_none() {
             let permit = Arc::clone(&self.slots).acquire_owned().await;
-            self.permit = Some(permit.expect("it is never closed"));
+            self.permit = Some(permit.expect("the semaphore is never closed"));
         }
     }
 }

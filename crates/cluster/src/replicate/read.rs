@@ -1,5 +1,5 @@
-//! Linearizable reads. The leader confirms its leadership with a quorum, and the reader waits until this node has
-//! applied what was committed by then. Reads that come at the same time share one confirmation.
+//! Linearizable reads. The leader confirms its leadership with a quorum, and the reader then waits until this node has
+//! applied everything that was committed at that point. Concurrent reads share one confirmation.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +20,10 @@ use crate::{context::NodeContext, error::ReadError};
 const QUEUE: usize = 4_096;
 /// Confirmations that may run at the same time.
 const CONFIRMATIONS: usize = 4;
-/// Wait before the leader is asked again, if it does not change before.
+/// Delay before asking the leader again, unless the leader changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 
-/// Waits for the index that it must see applied.
+/// A read that is waiting for its read index.
 struct PendingRead {
     deadline: Instant,
     index: oneshot::Sender<u64>,
@@ -42,7 +42,7 @@ impl Reader {
         Self { queue, context }
     }
 
-    /// The state, with everything that was committed when this was called.
+    /// Returns a state that includes everything that was committed before this call.
     pub(crate) async fn read(&self, timeout: Duration) -> Result<Arc<State>, ReadError> {
         let deadline = Instant::now() + timeout;
         let (sender, index) = oneshot::channel();
@@ -78,13 +78,13 @@ async fn run(context: Arc<NodeContext>, mut reads: mpsc::Receiver<PendingRead>) 
             },
             () = context.shutdown.cancelled() => return,
         };
-        let mut together = vec![first];
+        let mut batch = vec![first];
         while let Ok(more) = reads.try_recv() {
-            together.push(more);
+            batch.push(more);
         }
         let context = Arc::clone(&context);
         tokio::spawn(async move {
-            answer(&context, together).await;
+            answer(&context, batch).await;
             drop(slot);
         });
     }
@@ -103,7 +103,8 @@ async fn answer(context: &NodeContext, reads: Vec<PendingRead>) {
     }
 }
 
-/// Asks until a leader confirms. One that is replaced need not answer: the next one is asked.
+/// Retries until a leader confirms, and returns the read index. If the leader changes, asks the new one without waiting
+/// for the old one.
 async fn confirm(context: &NodeContext, deadline: Instant) -> u64 {
     let mut progress = context.view.progress().subscribe();
     loop {
@@ -122,7 +123,7 @@ async fn confirm(context: &NodeContext, deadline: Instant) -> u64 {
     }
 }
 
-/// The index that a read must see applied, if `leader` confirms its leadership.
+/// Returns the index that must be applied before a read, if `leader` confirms its leadership.
 async fn read_index(context: &NodeContext, leader: Option<NodeId>, deadline: Instant) -> Option<u64> {
     let leader = leader?;
     if leader != context.node() {

@@ -1,6 +1,6 @@
-//! Asks the other nodes about themselves once a second: how far each storage has acknowledged the log, for the day one
-//! of them comes back with less, and the digests of their states. A replica that differs from a majority has shown
-//! something wrong: it stops, and begins again from the others.
+//! Polls the other nodes once a second for two things. The acknowledged position of each storage reveals a node that
+//! later restarts with less data. The state digests reveal a diverged replica: a node whose state differs from the
+//! majority's stops, and rebuilds its state from the other nodes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,13 +17,13 @@ use crate::{
 
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// The result of a comparison.
+/// The result of comparing state digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Comparison {
     Equal,
     /// The replicas differ at this entry, and no majority agrees.
     Unclear(u64),
-    /// A majority agrees on another state than this node's at this entry.
+    /// A majority agrees on a state at this entry that differs from this node's.
     Outvoted(u64),
 }
 
@@ -43,7 +43,10 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         match compare(&context.view.digests(), &infos, context.peers.members().len() + 1) {
             Comparison::Equal => {}
             Comparison::Unclear(index) if logged != Some(index) => {
-                tracing::error!(index, "the replicas of the state differ, and no majority is on one side");
+                tracing::error!(
+                    index,
+                    "the state replicas have diverged and no majority agrees on one state"
+                );
                 logged = Some(index);
             }
             Comparison::Unclear(_) => {}
@@ -79,7 +82,7 @@ fn record_reports(context: &NodeContext, infos: &[PeerInfo]) {
     }
 }
 
-/// The leader sends nothing to a node that was removed, so the node learns it from the others.
+/// The leader sends nothing to a removed node, so the node has to learn of its removal from these reports.
 fn check_membership(context: &NodeContext, infos: &[PeerInfo]) {
     let own = context.membership();
     if is_removed(context.node(), infos.iter().map(|info| &info.membership).chain([&own])) {
@@ -91,9 +94,9 @@ async fn save_acked(context: &NodeContext) {
     let acked = Arc::clone(&context.acked);
     match blocking(move || acked.save()).await {
         Ok(()) => {}
-        // The others know the same, and it is written when there is space again.
+        // The other nodes have the same information, and the write is retried once there is space.
         Err(error) if is_disk_full(&error) => {
-            tracing::warn!(%error, "what the other nodes promised was not written");
+            tracing::warn!(%error, "failed to save the acknowledged log positions");
         }
         Err(error) => context.fatal.raise(format!(
             "`{}` cannot be made durable: {error}; {DISK_ADVICE}",
@@ -109,19 +112,23 @@ async fn quarantine(context: &NodeContext, index: u64) {
     );
     let (data, text) = (context.data.clone(), reason.clone());
     match blocking(move || data.quarantine(&text)).await {
-        Ok(()) => context.fatal.raise(format!("{reason}; at its next start it begins anew from the others")),
-        Err(error) => context.fatal.raise(format!("{reason}; and that could not be written down: {error}")),
+        Ok(()) => context
+            .fatal
+            .raise(format!("{reason}; at its next start this node rebuilds its state from its peers")),
+        Err(error) => {
+            context.fatal.raise(format!("{reason}; failed to write the quarantine marker: {error}"))
+        }
     }
 }
 
-/// Whether the newest of these memberships is without `node`. That may be its own: the entry that removes a node can be
-/// the last one that it is sent.
+/// Returns whether `node` is missing from the newest of these memberships. That may be the node's own, because the
+/// entry that removes a node can be the last one that it receives.
 fn is_removed<'a>(node: NodeId, memberships: impl Iterator<Item = &'a MembershipView>) -> bool {
     let newest = memberships.filter(|view| view.log_id.is_some()).max_by_key(|view| view.log_id);
     newest.is_some_and(|newest| !newest.members.contains_key(&node))
 }
 
-/// Compares the digests of `own` with those of the others, from the newest entry on.
+/// Compares this node's digests with those of its peers, starting at the newest entry.
 fn compare(own: &BTreeMap<u64, [u8; 32]>, infos: &[PeerInfo], nodes: usize) -> Comparison {
     let mut result = Comparison::Equal;
     for (index, digest) in own.iter().rev() {
@@ -159,20 +166,20 @@ mod tests {
     }
 
     #[test]
-    fn only_equal_entries_are_compared() {
+    fn only_digests_at_the_same_index_are_compared() {
         assert_eq!(comparison(&[(64, 1), (128, 2)], &[&[(64, 1)], &[(192, 9)]]), Comparison::Equal);
         assert_eq!(comparison(&[], &[&[(64, 1)], &[(64, 2)]]), Comparison::Equal);
     }
 
     #[test]
-    fn the_minority_knows_that_it_is_one() {
+    fn a_replica_in_the_minority_detects_its_divergence() {
         assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)], &[(64, 2)]]), Comparison::Outvoted(64));
         assert_eq!(comparison(&[(64, 1)], &[&[(64, 1)], &[(64, 2)]]), Comparison::Equal);
         assert_eq!(comparison(&[(64, 1), (128, 5)], &[&[(64, 2)], &[(64, 2)]]), Comparison::Outvoted(64));
     }
 
     #[test]
-    fn without_a_majority_nobody_is_blamed() {
+    fn without_a_majority_no_replica_is_quarantined() {
         assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)]]), Comparison::Unclear(64));
         assert_eq!(comparison(&[(64, 1)], &[&[(64, 2)], &[(64, 3)]]), Comparison::Unclear(64));
     }

@@ -1,19 +1,19 @@
-//! Keeps the log short in bytes. Raft makes snapshots and purges the log after so many entries, whatever their size.
-//! Where entries are large, this task asks for a snapshot earlier, and purges more of what it covers.
+//! Limits the size of the log in bytes. Raft takes snapshots and purges the log by entry count, regardless of size.
+//! When entries are large, this task triggers a snapshot earlier and purges more of the entries that it covers.
 
 use std::{sync::Arc, time::Duration};
 
 use crate::{context::NodeContext, log::LogChunk};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A node that has just started, and others beside it, need the processor for more urgent work.
+/// Initial delay: right after startup, this node and others on the same host need the CPU for more urgent work.
 const BEGIN_AFTER: Duration = Duration::from_secs(10);
-/// While nothing is written, a snapshot is due when log and store have more behind the last one than this many times
-/// `kept_bytes`, and than this fraction of its size.
+/// While the node is idle, a snapshot is due when the log and store data since the last snapshot exceed both
+/// `kept_bytes * QUIET_KEPT` and that snapshot's size divided by `QUIET_FRACTION`.
 const QUIET_KEPT: u64 = 2;
 const QUIET_FRACTION: u64 = 2;
-/// While much is written, a snapshot takes processor time from the writers. It is due when the log has more behind the
-/// last one than this many times `kept_bytes`, and than this many times its size.
+/// Under load, a snapshot takes CPU time from the writers. It is then due only when the log since the last snapshot
+/// exceeds both `kept_bytes * BUSY_KEPT` and that snapshot's size times `BUSY_SNAPSHOTS`.
 const BUSY_KEPT: u64 = 4;
 const BUSY_SNAPSHOTS: u64 = 2;
 
@@ -39,15 +39,15 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
         let chunks = context.log.chunks();
         let bytes = chunks.iter().map(|chunk| chunk.bytes).sum();
         let is_quiet = std::mem::replace(&mut log_bytes, bytes) == bytes;
-        let due = due(&chunks, snapshot, context.space.store_bytes(), kept_bytes, is_quiet);
+        let plan = due(&chunks, snapshot, context.space.store_bytes(), kept_bytes, is_quiet);
         let trigger = context.raft.trigger();
-        // An error says that Raft has ended.
-        if due.snapshot && trigger.snapshot().await.is_err() {
+        // An error means that Raft has stopped.
+        if plan.snapshot && trigger.snapshot().await.is_err() {
             return;
         }
-        // Only once: Raft may have to wait for a follower that is being sent these entries.
-        if let Some(upto) = due.purge.filter(|_| due.purge > purged) {
-            purged = due.purge;
+        // Request each purge only once: Raft may have to wait for a follower that is still receiving these entries.
+        if let Some(upto) = plan.purge.filter(|_| plan.purge > purged) {
+            purged = plan.purge;
             if trigger.purge_log(upto).await.is_err() {
                 return;
             }
@@ -55,8 +55,8 @@ pub(crate) async fn run(context: Arc<NodeContext>) {
     }
 }
 
-/// `chunks` are in order. `snapshot` is the index that the newest one reaches to, and its size; `store_bytes` the size
-/// of the store with the changes since.
+/// Decides whether to take a snapshot and how far to purge. `chunks` must be in order. `snapshot` is the last index and
+/// the size of the newest snapshot, and `store_bytes` is the size of the store with the changes since then.
 fn due(
     chunks: &[LogChunk],
     snapshot: Option<(u64, u64)>,
@@ -64,19 +64,20 @@ fn due(
     kept_bytes: u64,
     is_quiet: bool,
 ) -> TrimPlan {
-    let (reach, snapshot_bytes) = snapshot.map_or((None, 0), |(index, bytes)| (Some(index), bytes));
-    let is_covered = |chunk: &&LogChunk| Some(chunk.last) <= reach;
-    let behind: u64 = chunks.iter().filter(|chunk| !is_covered(chunk)).map(|chunk| chunk.bytes).sum();
+    let (snapshot_index, snapshot_bytes) = snapshot.map_or((None, 0), |(index, bytes)| (Some(index), bytes));
+    let is_covered = |chunk: &&LogChunk| Some(chunk.last) <= snapshot_index;
+    let uncovered_bytes: u64 =
+        chunks.iter().filter(|chunk| !is_covered(chunk)).map(|chunk| chunk.bytes).sum();
     let mut kept = 0;
     let purge = chunks.iter().rev().filter(is_covered).find(|chunk| {
         kept += chunk.bytes;
         kept > kept_bytes
     });
-    // The size of a snapshot counts because it is what a snapshot costs.
+    // The thresholds scale with the snapshot's size, which determines the cost of taking a new one.
     let snapshot = if is_quiet {
-        behind + store_bytes > (kept_bytes * QUIET_KEPT).max(snapshot_bytes / QUIET_FRACTION)
+        uncovered_bytes + store_bytes > (kept_bytes * QUIET_KEPT).max(snapshot_bytes / QUIET_FRACTION)
     } else {
-        behind > (kept_bytes * BUSY_KEPT).max(snapshot_bytes * BUSY_SNAPSHOTS)
+        uncovered_bytes > (kept_bytes * BUSY_KEPT).max(snapshot_bytes * BUSY_SNAPSHOTS)
     };
     TrimPlan { snapshot, purge: purge.map(|chunk| chunk.last) }
 }
@@ -90,29 +91,29 @@ mod tests {
     }
 
     #[test]
-    fn at_rest_a_snapshot_is_due_when_much_or_half_of_its_size_lies_behind_it() {
+    fn when_idle_a_snapshot_is_due_once_new_data_exceeds_both_thresholds() {
         let log = chunks(&[10, 20, 30]);
         assert_eq!(due(&log, None, 0, 15, true), TrimPlan::default());
         assert!(due(&log, None, 0, 14, true).snapshot);
         assert!(due(&log, None, 1, 15, true).snapshot, "the store counts");
-        assert!(due(&log, Some((10, 39)), 0, 1, true).snapshot, "two chunks are behind it");
-        assert!(!due(&log, Some((10, 40)), 0, 1, true).snapshot, "it is large");
-        assert!(!due(&log, Some((20, 20)), 0, 1, true).snapshot, "one chunk is behind it");
+        assert!(due(&log, Some((10, 39)), 0, 1, true).snapshot, "two chunks are not covered");
+        assert!(!due(&log, Some((10, 40)), 0, 1, true).snapshot, "the snapshot is large");
+        assert!(!due(&log, Some((20, 20)), 0, 1, true).snapshot, "one chunk is not covered");
         assert!(due(&log, Some((20, 20)), 1, 1, true).snapshot);
         assert!(!due(&[], None, 0, 0, true).snapshot);
     }
 
     #[test]
-    fn while_much_is_written_a_snapshot_is_due_later() {
+    fn under_load_a_snapshot_is_due_later() {
         let log = chunks(&[10, 20, 30]);
         assert!(due(&log, None, 0, 7, false).snapshot);
         assert!(!due(&log, None, 100, 8, false).snapshot);
-        assert!(due(&log, Some((10, 9)), 0, 1, false).snapshot, "two chunks are behind it");
-        assert!(!due(&log, Some((10, 10)), 0, 1, false).snapshot, "it is large");
+        assert!(due(&log, Some((10, 9)), 0, 1, false).snapshot, "two chunks are not covered");
+        assert!(!due(&log, Some((10, 10)), 0, 1, false).snapshot, "the snapshot is large");
     }
 
     #[test]
-    fn only_what_a_snapshot_covers_is_purged_and_the_newest_of_it_is_kept() {
+    fn only_covered_chunks_are_purged_and_the_newest_of_them_are_kept() {
         let log = chunks(&[10, 20, 30, 40]);
         let purge = |reach, kept| due(&log, Some((reach, 1_000)), 0, kept, true).purge;
         assert_eq!(due(&log, None, 0, 0, true).purge, None);

@@ -16,14 +16,14 @@ use crate::{
 };
 
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longest time for the leader to make one change of the membership.
+/// Timeout for the leader to make one membership change.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct SimEnvironment {
     node: Arc<Inner>,
     disk: Disk,
     network: Network,
-    /// The other nodes of the settings.
+    /// The other configured nodes.
     configured: BTreeSet<NodeId>,
 }
 
@@ -38,7 +38,7 @@ pub(super) async fn take_part(settings: Settings, node: Arc<Inner>, disk: Disk, 
 }
 
 impl SimEnvironment {
-    /// The other members and the nodes of the settings.
+    /// Returns the other members and the configured nodes.
     fn all(&self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.members().into_iter().collect();
         nodes.extend(&self.configured);
@@ -76,10 +76,10 @@ impl AdmissionEnvironment for SimEnvironment {
         let info = |node: Arc<Inner>, caller: NodeId| -> BoxFuture<'static, _> {
             Box::pin(async move { Some(node.info(caller)) })
         };
-        let answers = self.all().into_iter().map(async |peer| {
+        let responses = self.all().into_iter().map(async |peer| {
             self.network.call(&self.node, peer, ANSWER_TIMEOUT, self.node.id, info).await.ok()
         });
-        join_all(answers).await.into_iter().flatten().collect()
+        join_all(responses).await.into_iter().flatten().collect()
     }
 
     async fn rejoin(&self, storage: Uuid) -> Option<RejoinResult> {
@@ -104,7 +104,7 @@ impl AdmissionEnvironment for SimEnvironment {
         sleep(duration).await;
     }
 
-    /// It stays as it is until the simulation ends it.
+    /// The node keeps running until the simulation stops it.
     fn stop_node(&self, _reason: String) {}
 }
 

@@ -1,4 +1,4 @@
-//! A disk in memory. What was written and not flushed may be lost in a crash.
+//! An in-memory disk. Unflushed writes may be lost in a crash.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use crate::{
     sync::lock,
 };
 
-/// What a crash does to what was written and not flushed.
+/// Which unflushed writes a crash loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Only the process ended: the page cache keeps everything.
@@ -85,7 +85,8 @@ impl StoredState {
         }
     }
 
-    /// Replaces everything: the snapshot at once, which a restart begins with, and the rows with the next flush.
+    /// Replaces the whole state. The snapshot, which a restart starts from, is stored immediately, and the rows with
+    /// the next flush.
     pub(super) fn replace(&mut self, snapshot: MemorySnapshot) {
         self.unflushed.push(Write::Replace(snapshot.clone()));
         self.snapshot = Some(snapshot);
@@ -114,7 +115,7 @@ struct Content {
     rng: SmallRng,
 }
 
-/// The disk of a node, which outlives it. Clones are the same disk.
+/// A node's disk, which outlives the node. Clones share the disk.
 #[derive(Clone)]
 pub struct Disk(Arc<Mutex<Content>>);
 
@@ -133,13 +134,13 @@ impl Disk {
         Self(Arc::new(Mutex::new(content)))
     }
 
-    /// The UUID of the storage. An empty disk in its place has another one.
+    /// Returns the UUID of the storage. It changes when the disk is wiped.
     #[must_use]
     pub fn storage(&self) -> Uuid {
         self.lock().storage
     }
 
-    /// Loses all content. No node may run on it.
+    /// Erases all content. No node may be running on the disk.
     pub fn wipe(&self) {
         let mut content = self.lock();
         (content.log, content.stored) = Default::default();
@@ -152,8 +153,8 @@ impl Disk {
         content.storage
     }
 
-    /// Writes what `node` starts with as the first node of a restored cluster. Returns the state and the index of the
-    /// entry that it stands for.
+    /// Prepares the disk for `node` as the first node of a restored cluster. Returns the state and the index of the
+    /// entry that represents it.
     pub fn found(&self, node: NodeId) -> (State, u64) {
         let (term, index) = FIRST_ENTRY;
         let member = Member { address: format!("{node}:1"), storage: self.storage() };
@@ -170,35 +171,35 @@ impl Disk {
         (state, index)
     }
 
-    /// Flushes take between `least` and `most` from now on.
-    pub fn be_slow(&self, least: Duration, most: Duration) {
-        self.lock().latency = (least, most);
+    /// Makes flushes take between `min` and `max` from now on.
+    pub fn be_slow(&self, min: Duration, max: Duration) {
+        self.lock().latency = (min, max);
     }
 
-    /// The node that used it has crashed: whatever it still writes goes nowhere. Returns the number of lost writes to
-    /// the log.
+    /// Simulates a crash of the node that uses the disk, and discards any later writes from it. Returns the number of
+    /// log writes that were lost.
     pub fn crash(&self, loss: Loss) -> usize {
         let mut content = self.lock();
         let mut stored = lock(&content.stored).clone();
         let unflushed = content.log.unflushed();
-        let survive = match loss {
+        let survivors = match loss {
             Loss::Nothing => unflushed,
             Loss::Unflushed => content.rng.random_range(0..=unflushed),
         };
-        content.log = content.log.crash_keeping(survive);
+        content.log = content.log.crash_keeping(survivors);
         if loss == Loss::Unflushed {
-            let survive = content.rng.random_range(0..=stored.unflushed());
-            stored.flush_first(survive);
+            let survivors = content.rng.random_range(0..=stored.unflushed());
+            stored.flush_first(survivors);
             stored.unflushed.clear();
         }
         content.stored = Arc::new(Mutex::new(stored));
-        unflushed - survive
+        unflushed - survivors
     }
 
     pub(super) fn latency(&self) -> Duration {
         let mut content = self.lock();
-        let (least, most) = content.latency;
-        content.rng.random_range(least..=most)
+        let (min, max) = content.latency;
+        content.rng.random_range(min..=max)
     }
 
     pub(super) fn open(&self) -> Result<OpenedDisk, RestoreError> {

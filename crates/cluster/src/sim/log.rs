@@ -16,7 +16,7 @@ use crate::{
     raft::{EncodedPayload, Entry, LogId, Payload, Vote, term_and_index},
 };
 
-/// Entries in one append to a follower: few, so that faults can hit a follower while it catches up.
+/// Maximum entries in one append to a follower. It is small so that faults can hit a follower while it catches up.
 const READ_ENTRIES: u64 = 8;
 
 #[derive(Clone)]
@@ -110,7 +110,7 @@ impl RaftLogStorage<SimTypeConfig> for SimLog {
     }
 }
 
-/// The entries from `from` to `to`, both included, without those that were purged.
+/// Returns the unpurged entries in `from..=to`.
 pub(super) fn committed(log: &MemoryLog<SimTypeConfig>, from: u64, to: u64) -> Vec<CommittedEntry> {
     let entries = log.entries(from, to).unwrap_or_default();
     let read = |entry: Entry| {

@@ -1,4 +1,4 @@
-//! Changes of the membership of a simulated cluster.
+//! Membership changes in a simulated cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,10 +12,10 @@ use uuid::Uuid;
 use super::{Membership, Node, node::Inner, time::within, types::Member};
 use crate::peer::RejoinResult;
 
-/// Longest time for one change.
+/// Timeout for one change.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A change of the membership was not committed, or may have been.
+/// A membership change failed or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the membership was not changed: {0}")]
 pub struct MembershipError(String);
@@ -44,21 +44,21 @@ impl Node {
         self.inner.membership()
     }
 
-    /// How many entries `id` lacks, if this node leads and knows it.
+    /// Returns how many entries `id` is behind, if this node is the leader and knows.
     #[must_use]
     pub fn lag(&self, id: NodeId) -> Option<u64> {
         self.inner.lag(id)
     }
 
-    /// Replaces the voters; all members stay members. For the leader.
+    /// Replaces the voters, keeping all members. Must be called on the leader.
     ///
     /// # Errors
-    /// It does not lead, or another change is under way, or it was not committed in time.
+    /// Fails if this node is not the leader, another change is in progress, or the change is not committed in time.
     pub async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembershipError> {
         self.change(ChangeMembers::ReplaceAllVoters(voters.iter().map(|id| id.0).collect()), true).await
     }
 
-    /// Makes a learner a voter. For the leader.
+    /// Promotes a learner to voter. Must be called on the leader.
     ///
     /// # Errors
     /// As [`Node::change_voters`].
@@ -66,18 +66,19 @@ impl Node {
         self.change(ChangeMembers::AddVoterIds([id.0].into()), false).await
     }
 
-    /// Removes a member. For the leader.
+    /// Removes a member. Must be called on the leader.
     ///
     /// # Errors
     /// As [`Node::change_voters`].
     pub async fn take_out(&self, id: NodeId) -> Result<(), MembershipError> {
-        let votes = self.voters().contains(&id);
+        let is_voter = self.voters().contains(&id);
         let ids = [id.0].into();
-        let change = if votes { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
+        let change =
+            if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
         self.change(change, false).await
     }
 
-    /// Finishes a change of the voters that a lost leader has begun. For the leader.
+    /// Completes a voter change that a previous leader started. Must be called on the leader.
     ///
     /// # Errors
     /// As [`Node::change_voters`].
@@ -85,7 +86,7 @@ impl Node {
         self.change(ChangeMembers::AddVoterIds([].into()), false).await
     }
 
-    /// Adds a node with this storage as a learner. For the leader.
+    /// Adds a node with this storage as a learner. Must be called on the leader.
     ///
     /// # Errors
     /// As [`Node::change_voters`].
@@ -127,7 +128,7 @@ impl Inner {
         }
     }
 
-    /// Brings `id` with `storage` one step closer to voting, as the leader of a real cluster does. The simulation
+    /// Performs the next step towards making `id` a voter with `storage`, as a real leader does. The simulation itself
     /// promotes learners that have caught up.
     pub(super) async fn rejoin(&self, id: NodeId, storage: Uuid) -> Option<RejoinResult> {
         let progress = self.progress();
@@ -135,19 +136,20 @@ impl Inner {
             return Some(RejoinResult::NotLeader(progress.leader));
         }
         let voters = self.voters();
-        let votes = voters.contains(&id);
+        let is_voter = voters.contains(&id);
         match self.membership().storages.get(&id) {
-            Some(known) if *known == storage && votes => return Some(RejoinResult::Voter),
-            Some(known) if *known == storage => {
+            Some(registered) if *registered == storage && is_voter => return Some(RejoinResult::Voter),
+            Some(registered) if *registered == storage => {
                 let lag = self.lag(id).unwrap_or_default();
                 return Some(RejoinResult::Learner { lag, stays: false });
             }
-            Some(_) if votes => {
-                let heard = self.heard();
+            Some(_) if is_voter => {
+                let reachable = self.heard();
                 let others = voters.iter().filter(|voter| **voter != id);
-                let there = others.filter(|voter| **voter == self.id || heard.contains(voter)).count();
-                if there < voters.len() / 2 + 1 {
-                    return Some(RejoinResult::Refused("too few other voters are heard".into()));
+                let responding =
+                    others.filter(|voter| **voter == self.id || reachable.contains(voter)).count();
+                if responding < voters.len() / 2 + 1 {
+                    return Some(RejoinResult::Refused("too few other voters are reachable".into()));
                 }
                 self.change(ChangeMembers::RemoveVoters([id.0].into()), false).await.ok()?;
             }
@@ -164,5 +166,5 @@ fn member(id: NodeId, storage: Uuid) -> Member {
 }
 
 fn not_running() -> MembershipError {
-    MembershipError("it is not running".into())
+    MembershipError("the node is not running".into())
 }

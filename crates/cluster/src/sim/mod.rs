@@ -1,5 +1,5 @@
-//! Nodes in a simulation: Raft core, state machine and admission of a real node in virtual time, with a disk and a
-//! network in memory whose faults the caller chooses. Only for tests: compiled with the feature `sim`.
+//! Simulated nodes: the real Raft core, state machine and admission task, run in virtual time on an in-memory disk and
+//! network whose faults the caller controls. For tests only; compiled with the `sim` feature.
 
 mod admission;
 mod disk;
@@ -27,7 +27,7 @@ pub struct CommittedEntry {
     pub term: u64,
     /// Empty for a blank entry or a change of the membership.
     pub commands: Vec<StampedCommand>,
-    /// The new membership, if it changes that.
+    /// The new membership, if the entry changes it.
     pub membership: Option<Membership>,
 }
 
@@ -45,7 +45,7 @@ pub struct Membership {
 pub struct AppendedEntry {
     pub index: u64,
     pub term: u64,
-    /// The term of the entry before it; `None` when there is none or it was purged.
+    /// The term of the previous entry, or `None` if there is none or it was purged.
     pub before: Option<u64>,
     /// Checksum of its payload.
     pub checksum: u64,
@@ -61,7 +61,7 @@ pub struct StateChange {
     pub term: u64,
     /// The digest of the state after it.
     pub digest: Digest,
-    /// Whether the state came in a snapshot of another node.
+    /// Whether the state was installed from another node's snapshot.
     pub installed: bool,
 }
 
@@ -71,21 +71,20 @@ pub struct RaftStatus {
     pub leads: bool,
 }
 
-/// Sees everything that a node does at once. It must not change anything.
+/// Is notified synchronously of everything that a node does. It must not affect the simulation.
 pub trait Observer: Send + Sync + 'static {
     /// An entry was written to the log. It may not be durable yet.
     fn appended(&self, node: NodeId, entry: AppendedEntry);
 
-    /// Entries were applied. `entries` reads committed entries from the log of this node, without those that were
-    /// purged.
+    /// Entries were applied. `entries` reads the unpurged committed entries from this node's log.
     fn applied(&self, node: NodeId, applied: StateChange, entries: &dyn Fn(u64, u64) -> Vec<CommittedEntry>);
 
     /// A node has voted for `candidate` in `term`, or acknowledges it as the leader.
     fn voted(&self, node: NodeId, term: u64, candidate: NodeId);
 
     /// The term or the leadership has changed.
-    fn stands(&self, node: NodeId, standing: RaftStatus);
+    fn stands(&self, node: NodeId, status: RaftStatus);
 
-    /// The node has stopped by itself, which it must not do.
+    /// The node stopped on its own, which is always a bug.
     fn stopped(&self, node: NodeId, reason: &str);
 }

@@ -1,4 +1,5 @@
-//! The network of a simulation. Every message takes some time, and may be lost, late or repeated, as its link says.
+//! The simulated network. Every message is delayed, and may be lost or duplicated, according to the settings of its
+//! link.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +30,7 @@ use super::{
 };
 use crate::{machine::Snapshot, raft::Vote, sync::lock};
 
-/// The quality of the way from one node to another.
+/// The quality of the one-way link from one node to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     pub cut: bool,
@@ -37,9 +38,9 @@ pub struct Link {
     pub lost: u32,
     /// Requests per thousand that arrive twice.
     pub repeated: u32,
-    /// Shortest time of a message.
+    /// Minimum latency of a message.
     pub least: Duration,
-    /// Longest time of a message.
+    /// Maximum latency of a message.
     pub most: Duration,
 }
 
@@ -51,7 +52,7 @@ impl Default for Link {
     }
 }
 
-/// What became of all messages.
+/// Message counters for the whole network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub sent: u64,
@@ -78,7 +79,7 @@ enum Fate {
     Arrives(Duration),
 }
 
-/// A call has no answer.
+/// An error from a call to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallError {
     /// The request did not arrive.
@@ -119,7 +120,7 @@ impl Network {
         lock(&self.0).nodes.insert(node.id, Arc::clone(node));
     }
 
-    /// From now on nothing reaches this run of the node.
+    /// Disconnects this run of the node.
     pub(super) fn detach(&self, node: &Inner) {
         let mut switch = lock(&self.0);
         if switch.nodes.get(&node.id).is_some_and(|attached| std::ptr::eq(&**attached, node)) {
@@ -154,8 +155,8 @@ impl Network {
         }
         switch.traffic.repeated += 1;
         // A copy may arrive long after the original.
-        let late = switch.rng.random_range(1..=20);
-        Some(link.most * late)
+        let factor = switch.rng.random_range(1..=20);
+        Some(link.most * factor)
     }
 
     /// Sends a request of the Raft core, which may arrive twice.
@@ -172,10 +173,10 @@ impl Network {
         A: Send + 'static,
     {
         let sender = from.id;
-        if let Some(late) = self.repeats(sender, to).filter(|_| !from.is_dead()) {
+        if let Some(delay) = self.repeats(sender, to).filter(|_| !from.is_dead()) {
             let (network, request) = (self.clone(), request.clone());
             spawn(async move {
-                sleep(late).await;
+                sleep(delay).await;
                 if let (Some(node), Fate::Arrives(_)) = (network.node(to), network.fate(sender, to)) {
                     drop(handle(node, request).await);
                 }
@@ -184,8 +185,7 @@ impl Network {
         self.call(from, to, timeout, request, handle).await
     }
 
-    /// Sends a request and returns the answer. The request is handled at most once, and even if the caller has gone
-    /// away.
+    /// Sends a request and returns the response. The request is handled at most once, even if the caller has gone away.
     pub(super) async fn call<Q, A>(
         &self,
         from: &Inner,
@@ -203,28 +203,28 @@ impl Network {
         }
         let network = self.clone();
         let sender = from.id;
-        let (answer, wait) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         spawn(async move {
             let Fate::Arrives(delay) = network.fate(sender, to) else {
                 sleep(timeout).await;
-                return drop(answer.send(Err(CallError::NoAnswer)));
+                return drop(reply.send(Err(CallError::NoAnswer)));
             };
             sleep(delay).await;
             let Some(node) = network.node(to) else {
-                return drop(answer.send(Err(CallError::NotSent)));
+                return drop(reply.send(Err(CallError::NotSent)));
             };
-            let Some(answered) = handle(node, request).await else {
-                return drop(answer.send(Err(CallError::NoAnswer)));
+            let Some(response) = handle(node, request).await else {
+                return drop(reply.send(Err(CallError::NoAnswer)));
             };
             let Fate::Arrives(delay) = network.fate(to, sender) else {
                 sleep(timeout).await;
-                return drop(answer.send(Err(CallError::NoAnswer)));
+                return drop(reply.send(Err(CallError::NoAnswer)));
             };
             sleep(delay).await;
-            drop(answer.send(Ok(answered)));
+            drop(reply.send(Ok(response)));
         });
-        match within(timeout, wait).await {
-            Some(Ok(answer)) => answer,
+        match within(timeout, receiver).await {
+            Some(Ok(response)) => response,
             Some(Err(_)) | None => Err(CallError::NoAnswer),
         }
     }
@@ -249,10 +249,10 @@ impl RaftNetworkFactory<SimTypeConfig> for NetworkFactory {
     }
 }
 
-/// Handles a request on the other node. `None` when it does not answer.
+/// Handles a request on the receiving node. Returns `None` if the node does not respond.
 type Handler<Q, A> = fn(Arc<Inner>, Q) -> BoxFuture<'static, Option<A>>;
 
-/// Calls one node.
+/// The Raft client for one peer.
 pub(super) struct NetworkClient {
     network: Network,
     node: Arc<std::sync::OnceLock<Arc<Inner>>>,
@@ -277,8 +277,8 @@ impl NetworkClient {
             return Err(Unreachable::from_string("the node is starting").into());
         };
         match self.network.send(node, self.target, timeout, (self.storage, request), handle).await {
-            Ok(answer) => Ok(answer),
-            Err(CallError::NotSent) => Err(Unreachable::from_string("nobody listens").into()),
+            Ok(response) => Ok(response),
+            Err(CallError::NotSent) => Err(Unreachable::from_string("the node is not running").into()),
             Err(CallError::NoAnswer) => {
                 Err(Timeout { action, id: node.id.0, target: self.target.0, timeout }.into())
             }

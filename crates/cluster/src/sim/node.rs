@@ -45,10 +45,10 @@ use crate::{
     sync::lock,
 };
 
-/// Longest time for a proposal or a read.
+/// Timeout for a proposal or a read.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(25);
-/// A peer is heard if it has answered within this many heartbeats.
+/// A peer is reachable if it has responded within this many heartbeats.
 const HEARD_HEARTBEATS: u32 = 10;
 
 /// The clock of a node, which may be wrong.
@@ -60,7 +60,7 @@ pub(super) struct Inner {
     pub(super) admission: Arc<PeerAdmission>,
     pub(super) view: Arc<StateView>,
     clock: Clock,
-    /// The last stamp that this node has given as the leader.
+    /// The last timestamp that this node assigned as the leader.
     last_stamp: Mutex<Time>,
     heartbeat: Duration,
     pub(super) dead: CancellationToken,
@@ -68,7 +68,7 @@ pub(super) struct Inner {
     watchers: Mutex<Vec<watch::Sender<Progress>>>,
 }
 
-/// One run of a node. Clones are the same.
+/// One run of a node. Clones are handles to the same run.
 #[derive(Clone)]
 pub struct Node {
     pub(super) inner: Arc<Inner>,
@@ -84,7 +84,7 @@ enum ProposalResult {
 }
 
 impl Node {
-    // Boxed, so that it is compiled here, and not in every program and test that starts a node.
+    // Boxed so that the future is compiled here, and not in every binary and test that starts a node.
     pub fn start<'parts>(
         settings: &'parts Settings,
         disk: &'parts Disk,
@@ -157,8 +157,8 @@ impl Node {
         self.inner.id
     }
 
-    /// Crashes: the node reaches nothing any more, and its disk keeps or loses what was not flushed. Returns the number
-    /// of lost writes to the log.
+    /// Crashes the node: it is disconnected, and its disk keeps or loses unflushed writes according to `loss`. Returns
+    /// the number of log writes that were lost.
     pub fn crash(&self, loss: super::Loss) -> usize {
         self.inner.dead.cancel();
         self.network.detach(&self.inner);
@@ -179,7 +179,7 @@ impl Node {
     /// Commits a command and returns its outcome.
     ///
     /// # Errors
-    /// After all errors but [`ProposeError::Unknown`] the command was not committed.
+    /// With any error except [`ProposeError::Unknown`], the command was not committed.
     pub async fn propose(&self, actor: String, command: Command) -> Result<Outcome, ProposeError> {
         let stamped = StampedCommand { at: Time::default(), actor, command };
         let deadline = elapsed() + TIMEOUT;
@@ -187,22 +187,22 @@ impl Node {
             if self.is_dead() {
                 return Err(ProposeError::Stopped);
             }
-            let answer = match self.leader() {
+            let result = match self.leader() {
                 Some(leader) if leader == self.id() => self.inner.commit(stamped.clone()).await,
                 Some(leader) => {
-                    let left = deadline.saturating_sub(elapsed());
+                    let remaining = deadline.saturating_sub(elapsed());
                     let handle = |node: Arc<Inner>, stamped| -> futures::future::BoxFuture<'static, _> {
                         Box::pin(async move { Some(node.commit(stamped).await) })
                     };
-                    match self.network.call(&self.inner, leader, left, stamped.clone(), handle).await {
-                        Ok(answer) => answer,
+                    match self.network.call(&self.inner, leader, remaining, stamped.clone(), handle).await {
+                        Ok(result) => result,
                         Err(CallError::NotSent) => ProposalResult::NotProposed,
                         Err(CallError::NoAnswer) => ProposalResult::Unknown,
                     }
                 }
                 None => ProposalResult::NotProposed,
             };
-            match answer {
+            match result {
                 // The caller has died with the node.
                 ProposalResult::Outcome(_) if self.is_dead() => return Err(ProposeError::Unknown),
                 ProposalResult::Outcome(outcome) => return Ok(outcome),
@@ -213,27 +213,29 @@ impl Node {
         Err(ProposeError::NoLeader)
     }
 
-    /// The state with everything that was committed when this was called.
+    /// Returns a state that includes everything that was committed before this call.
     ///
     /// # Errors
     /// No leader confirmed in time, or the node has crashed.
     pub async fn read(&self) -> Result<Arc<State>, ReadError> {
         let deadline = elapsed() + TIMEOUT;
         loop {
-            let left = deadline.saturating_sub(elapsed());
+            let remaining = deadline.saturating_sub(elapsed());
             if self.is_dead() {
                 return Err(ReadError::Stopped);
             }
-            if left.is_zero() {
+            if remaining.is_zero() {
                 return Err(ReadError::NoLeader);
             }
             let confirmed = match self.leader() {
-                Some(leader) if leader == self.id() => within(left, self.inner.read_index()).await.flatten(),
+                Some(leader) if leader == self.id() => {
+                    within(remaining, self.inner.read_index()).await.flatten()
+                }
                 Some(leader) => {
                     let handle = |node: Arc<Inner>, ()| -> futures::future::BoxFuture<'static, _> {
                         Box::pin(async move { node.read_index().await })
                     };
-                    self.network.call(&self.inner, leader, left, (), handle).await.ok()
+                    self.network.call(&self.inner, leader, remaining, (), handle).await.ok()
                 }
                 None => None,
             };
@@ -243,8 +245,8 @@ impl Node {
             };
             let mut progress = self.watch();
             let applied = progress.wait_for(|progress| progress.applied >= Some(index));
-            let left = deadline.saturating_sub(elapsed());
-            return match within(left, applied).await {
+            let remaining = deadline.saturating_sub(elapsed());
+            return match within(remaining, applied).await {
                 Some(Ok(_)) => Ok(self.local()),
                 Some(Err(_)) => Err(ReadError::Stopped),
                 None => Err(ReadError::NoLeader),
@@ -272,7 +274,7 @@ impl Node {
         receiver
     }
 
-    /// The nodes that it hears, if it leads.
+    /// Returns the reachable peers, if this node is the leader.
     #[must_use]
     pub fn heard(&self) -> BTreeSet<NodeId> {
         self.inner.heard()
@@ -281,7 +283,7 @@ impl Node {
     /// Transfers leadership to another node.
     pub async fn hand_over(&self, to: NodeId) {
         if let Some(raft) = self.inner.raft() {
-            // An error says that this node is stopping, and then another one will lead anyway.
+            // An error means that this node is stopping, so another node will become the leader anyway.
             drop(raft.trigger().transfer_leader(to.0).await);
         }
     }
@@ -301,7 +303,8 @@ impl Inner {
         self.raft.get().cloned()
     }
 
-    /// The Raft core for a message that is addressed to `storage`. `None` while this node must not answer it.
+    /// Returns the Raft core for a message that is addressed to `storage`, or `None` if this node must reject the
+    /// message.
     pub(super) fn raft_of(&self, storage: Uuid) -> Option<Raft> {
         self.admission.check(Some(storage)).ok()?;
         self.raft()
@@ -316,14 +319,14 @@ impl Inner {
         let timeout = self.heartbeat * HEARD_HEARTBEATS;
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let answered = metrics.heartbeat.iter().flatten();
-        answered
+        let last_responses = metrics.heartbeat.iter().flatten();
+        last_responses
             .filter(|(_, at)| at.as_ref().is_some_and(|at| at.into_inner().elapsed() < timeout))
             .map(|(id, _)| NodeId(*id))
             .collect()
     }
 
-    /// Commits a command as the leader. The stamps never go back.
+    /// Commits a command as the leader. Timestamps never decrease.
     async fn commit(&self, mut stamped: StampedCommand) -> ProposalResult {
         let Some(raft) = self.raft().filter(|_| !self.is_dead()) else { return ProposalResult::NotProposed };
         {
@@ -343,7 +346,7 @@ impl Inner {
         }
     }
 
-    /// The index that a read must see applied, if this node leads.
+    /// Returns the index that must be applied before a read, if this node is the leader.
     async fn read_index(&self) -> Option<u64> {
         let raft = self.raft().filter(|_| !self.is_dead())?;
         if is_mutated(Mutation::StaleRead) {
@@ -354,7 +357,7 @@ impl Inner {
     }
 }
 
-/// Follows what Raft says about itself.
+/// Watches Raft's metrics and reports changes to the observer and the state view.
 async fn follow_raft(node: Arc<Inner>, observer: Arc<dyn Observer>) {
     let Some(raft) = node.raft() else { return };
     let mut metrics = raft.metrics();
@@ -373,10 +376,10 @@ async fn follow_raft(node: Arc<Inner>, observer: Arc<dyn Observer>) {
         if node.is_dead() {
             return;
         }
-        let standing = RaftStatus { term: current.term, leads: current.is_leader };
-        if before != Some(standing) {
-            observer.stands(node.id, standing);
-            before = Some(standing);
+        let status = RaftStatus { term: current.term, leads: current.is_leader };
+        if before != Some(status) {
+            observer.stands(node.id, status);
+            before = Some(status);
         }
         node.view.progress().send_if_modified(|progress| {
             let new = Progress { applied: progress.applied, ..current };
@@ -387,21 +390,21 @@ async fn follow_raft(node: Arc<Inner>, observer: Arc<dyn Observer>) {
         if let Err(error) = running {
             return observer.stopped(node.id, &error.to_string());
         }
-        let ended = tokio::select! {
+        let stopped = tokio::select! {
             biased;
             () = node.dead.cancelled() => return,
             changed = metrics.changed() => changed.is_err(),
         };
-        if ended {
+        if stopped {
             if !node.is_dead() {
-                observer.stopped(node.id, "raft has ended");
+                observer.stopped(node.id, "raft has stopped");
             }
             return;
         }
     }
 }
 
-/// Wakes the watchers in the order in which they came.
+/// Wakes the watchers in the order in which they subscribed.
 async fn wake_watchers(node: Arc<Inner>) {
     let mut progress = node.view.progress().subscribe();
     loop {

@@ -1,4 +1,4 @@
-//! Stores the state of a simulated node on its disk in memory, and reports to the observer what was applied.
+//! Stores a simulated node's state on its in-memory disk, and reports applied entries to the observer.
 
 use std::{
     io,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::{AsyncRuntime as _, Instant as _};
 use openraft_rt_sim::{SimInstant, SimRuntime};
 
-/// Runs `world` to its end. The same seed and the same world always lead to the same events.
+/// Runs `world` to completion. The same seed and world always produce the same events.
 pub fn run<T>(seed: u64, world: impl Future<Output = T>) -> T {
     SimRuntime::with_seed(seed).block_on(world)
 }
@@ -24,7 +24,7 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     drop(SimRuntime::spawn(task));
 }
 
-/// Waits for `future`, but no longer than `longest`.
-pub async fn within<T>(longest: Duration, future: impl Future<Output = T> + Send) -> Option<T> {
-    SimRuntime::timeout(longest, future).await.ok()
+/// Waits for `future`, and returns `None` after `timeout`.
+pub async fn within<T>(timeout: Duration, future: impl Future<Output = T> + Send) -> Option<T> {
+    SimRuntime::timeout(timeout, future).await.ok()
 }

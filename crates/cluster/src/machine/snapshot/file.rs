@@ -1,9 +1,9 @@
 //! Snapshot files: the whole state as a stream of checksummed frames.
 //!
-//! A file begins with magic bytes. A frame is the length of its body, 32-bit little-endian, its SHA-256, and the body.
-//! The first body is the [`SnapshotHead`], every other one a compressed list of records of about a mebibyte; audit
-//! records are in groups, as the state has them. The head says how many records follow and what their digest is, so a
-//! file that was cut between two frames is noticed.
+//! A file starts with magic bytes. Each frame consists of the body's length (32-bit little-endian), the body's SHA-256,
+//! and the body. The first body is the [`SnapshotHead`]. Every other body is a compressed list of about 1 MiB of
+//! records, with audit records grouped as they are in the state. The header contains the number of records and their
+//! digest, so a file that is truncated between two frames is detected.
 
 use std::{
     fmt,
@@ -29,7 +29,7 @@ use crate::{
 };
 
 pub(super) const MAGIC: &[u8; 8] = b"RVSNAP\0\x01";
-/// A frame longer than this is damaged. Frames are closed at a third of it, and records are small.
+/// A longer frame is treated as damaged. Frames are closed at a third of this size, and records are small.
 const FRAME_BYTES_MAX: usize = 3 * 1024 * 1024;
 const FRAME_HEAD_BYTES: usize = 4 + CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 32;
@@ -56,7 +56,7 @@ impl Frame {
     /// Checks a frame from a file or a peer.
     ///
     /// # Errors
-    /// The body does not have this checksum, or is too long.
+    /// Fails if the body does not match the checksum or is too long.
     pub(crate) fn check(body: Bytes, checksum: &[u8]) -> io::Result<Self> {
         let expected: [u8; CHECKSUM_BYTES] = Sha256::digest(&body).into();
         let differs = checksum != expected && !is_mutated(Mutation::FrameUnchecked);
@@ -80,12 +80,11 @@ pub(crate) struct SnapshotFile {
     file: Arc<File>,
     path: PathBuf,
     head: SnapshotHead,
-    /// Its state, while it is about to be installed.
+    /// The decoded state, kept in memory while the snapshot is about to be installed.
     loaded: Option<LoadedState>,
 }
 
-/// Shared, because Raft moves snapshots through its messages by value and a [`State`] itself is thousands of bytes
-/// long.
+/// In an `Arc`, because Raft passes snapshots by value in its messages and a [`State`] is thousands of bytes large.
 #[derive(Clone)]
 struct LoadedState(Arc<State>);
 
@@ -132,17 +131,18 @@ impl SnapshotFile {
 
     /// Removes a file that was not adopted.
     pub(crate) fn remove(&self) {
-        // An adopted one has another name. What cannot be removed is removed when the folder is opened next.
+        // An adopted file has a different name. If removal fails, the file is removed when the directory is next
+        // opened.
         drop(fs::remove_file(&self.path));
     }
 
-    /// The body of the first frame.
+    /// Returns the encoded header, which is the body of the first frame.
     pub(crate) fn head_bytes(&self) -> io::Result<Bytes> {
         let head = self.frames()?.next().ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
         Ok(head?.body)
     }
 
-    /// All frames, the head first. Each is checked when it is read.
+    /// Iterates over all frames, starting with the header. Each frame is verified as it is read.
     pub(crate) fn frames(&self) -> io::Result<Frames> {
         Frames::new(Arc::clone(&self.file))
     }
@@ -173,7 +173,7 @@ impl SnapshotFile {
         Ok(Self { loaded: Some(LoadedState(Arc::new(state))), ..self })
     }
 
-    /// The same with a state that was read already, and the number of its records.
+    /// Like [`Self::load_and_keep`], but with an already decoded state and its number of records.
     pub(super) fn with_state(self, (state, records): (State, u64)) -> Result<Self, RestoreError> {
         let state = self.check_state(state, records)?;
         Ok(Self { loaded: Some(LoadedState(Arc::new(state))), ..self })

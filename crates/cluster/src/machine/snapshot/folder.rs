@@ -1,4 +1,4 @@
-//! The folder of snapshot files, which keeps only the newest one.
+//! The snapshot directory, which keeps only the newest snapshot.
 
 use std::{
     fs, io,
@@ -26,19 +26,18 @@ pub(super) const TEMPORARY: &str = ".tmp";
 
 #[derive(Debug)]
 pub(crate) struct SnapshotFolder {
-    folder: PathBuf,
+    dir: PathBuf,
     newest: Mutex<Option<SnapshotFile>>,
     space: Option<Arc<FreeSpace>>,
     transfers: Arc<Transfers>,
 }
 
 impl SnapshotFolder {
-    /// Opens the folder, or creates one. Removes unfinished files of this node, and sets files aside that cannot be
-    /// read.
-    pub(crate) fn open(folder: PathBuf) -> io::Result<Self> {
-        create_folder(&folder)?;
+    /// Opens or creates the directory. Removes this node's unfinished snapshots, and sets unreadable files aside.
+    pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
+        create_folder(&dir)?;
         let mut newest: Option<SnapshotFile> = None;
-        for path in files(&folder)? {
+        for path in files(&dir)? {
             if path.to_string_lossy().ends_with(TEMPORARY) {
                 fs::remove_file(&path)?;
             } else if path.to_string_lossy().ends_with(ENDING) {
@@ -56,15 +55,13 @@ impl SnapshotFolder {
             }
         }
         if newest.is_none() {
-            newest = recover_set_aside(&folder)?;
+            newest = recover_set_aside(&dir)?;
         }
-        transfer::remove_partial(&folder, |head| {
-            newest.as_ref().is_none_or(|newest| is_ahead(head, newest))
-        })?;
-        Ok(Self { folder, newest: Mutex::new(newest), space: None, transfers: Arc::default() })
+        transfer::remove_partial(&dir, |head| newest.as_ref().is_none_or(|newest| is_ahead(head, newest)))?;
+        Ok(Self { dir, newest: Mutex::new(newest), space: None, transfers: Arc::default() })
     }
 
-    /// Writes nothing when the disk is nearly full.
+    /// Makes writes fail when the disk is nearly full.
     pub(crate) fn with_space(self, space: Arc<FreeSpace>) -> Self {
         Self { space: Some(space), ..self }
     }
@@ -73,7 +70,7 @@ impl SnapshotFolder {
         lock(&self.newest).clone()
     }
 
-    /// Sets the newest snapshot aside, which turned out to be damaged.
+    /// Sets the newest snapshot aside after it was found to be damaged.
     pub(crate) fn discard_newest(&self, error: &RestoreError) -> io::Result<()> {
         let file = lock(&self.newest).take();
         file.map_or(Ok(()), |file| set_aside(file.path(), error))
@@ -83,7 +80,7 @@ impl SnapshotFolder {
     pub(crate) fn write(&self, state: &State, position: StatePosition) -> io::Result<SnapshotFile> {
         let head = SnapshotHead { position, records: state.count_records() };
         let head = postcard::to_stdvec(&head).expect("plain data always encodes into memory");
-        let path = self.folder.join(format!("{}{TEMPORARY}", uuid::Uuid::new_v4()));
+        let path = self.dir.join(format!("{}{TEMPORARY}", uuid::Uuid::new_v4()));
         let mut writer = SnapshotWriter::create(path, head.into(), self.space.clone())?;
         for list in RecordLists::of(state.grouped_records(), FRAME_BYTES) {
             writer.push(&Frame::new(list?.into()))?;
@@ -91,23 +88,21 @@ impl SnapshotFolder {
         self.adopt(writer.finish()?)
     }
 
-    /// What was received of a snapshot whose transfer was cut short.
+    /// Returns the part of a snapshot that an interrupted transfer received.
     pub(crate) fn partial(&self) -> io::Result<PartialSnapshot> {
-        transfer::partial(&self.folder)
+        transfer::partial(&self.dir)
     }
 
-    /// Receives another node's snapshot with this head, beginning behind the first `after` frames. This displaces a
-    /// transfer that is under way. `on_error` is called even if nobody waits for the end any more.
+    /// Receives another node's snapshot with this header, resuming after the first `after` frames. This supersedes any
+    /// transfer in progress. `on_error` is called even if the caller no longer waits for the result.
     pub(crate) fn receive(
         self: &Arc<Self>,
         head: bytes::Bytes,
         after: u64,
         on_error: impl FnOnce(&RestoreError) + Send + 'static,
     ) -> SnapshotReceiver {
-        let folder = Arc::clone(self);
-        let begin = move || {
-            SnapshotWriter::resume(&folder.folder, head, after, folder.space.clone(), &folder.transfers)
-        };
+        let dir = Arc::clone(self);
+        let begin = move || SnapshotWriter::resume(&dir.dir, head, after, dir.space.clone(), &dir.transfers);
         SnapshotReceiver::start(begin, on_error)
     }
 
@@ -119,55 +114,56 @@ impl SnapshotFolder {
         Ok(())
     }
 
-    /// The number of frames received from other nodes since the start.
+    /// Returns the number of frames received from other nodes since startup.
     pub(crate) fn frames_received(&self) -> u64 {
         self.transfers.frames()
     }
 
-    /// Makes a finished file the newest snapshot and removes all others, unless there is one that reaches further.
+    /// Makes a finished file the newest snapshot and removes all others. If a newer snapshot exists, removes `file`
+    /// instead.
     pub(crate) fn adopt(&self, mut file: SnapshotFile) -> io::Result<SnapshotFile> {
         if self.newest().is_some_and(|newest| newest.meta().last_log_id > file.meta().last_log_id) {
             file.remove();
             return Ok(file);
         }
         let (term, index) = file.head().position.applied.unwrap_or_default();
-        let path = self.folder.join(format!("{index:020}-{term:020}{ENDING}"));
+        let path = self.dir.join(format!("{index:020}-{term:020}{ENDING}"));
         if file.path() != path {
             file.rename(path)?;
-            sync_folder(&self.folder)?;
+            sync_folder(&self.dir)?;
         }
         *lock(&self.newest) = Some(file.clone());
-        for other in files(&self.folder)? {
+        for other in files(&self.dir)? {
             if other != file.path() && other.to_string_lossy().ends_with(ENDING) {
                 fs::remove_file(&other)?;
             }
         }
-        transfer::remove_partial(&self.folder, |head| is_ahead(head, &file))?;
+        transfer::remove_partial(&self.dir, |head| is_ahead(head, &file))?;
         Ok(file)
     }
 }
 
-/// Whether the snapshot with this head reaches further than `file`.
+/// Returns whether the snapshot with this header is newer than `file`.
 fn is_ahead(head: &[u8], file: &SnapshotFile) -> bool {
     postcard::from_bytes::<SnapshotHead>(head)
         .is_ok_and(|head| head.position.applied() > file.head().position.applied())
 }
 
-fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
+fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
 }
 
-/// A program that does not know the cluster's feature level sets sound snapshots aside as damaged. Returns such a file
-/// to its place.
-fn recover_set_aside(folder: &Path) -> io::Result<Option<SnapshotFile>> {
-    for aside in files(folder)?.into_iter().filter(|path| path.extension().is_some_and(|it| it == DAMAGED)) {
+/// Moves an intact snapshot that was set aside back into place. A version that does not support the cluster's feature
+/// level mistakes intact snapshots for damaged ones.
+fn recover_set_aside(dir: &Path) -> io::Result<Option<SnapshotFile>> {
+    for aside in files(dir)?.into_iter().filter(|path| path.extension().is_some_and(|it| it == DAMAGED)) {
         if let Ok(mut file) = SnapshotFile::open(aside.clone())
             && file.load().is_ok()
         {
             let path = aside.with_extension(ENDING.trim_start_matches('.'));
-            tracing::warn!(path = %path.display(), "a snapshot that was set aside is sound: it is used again");
+            tracing::warn!(path = %path.display(), "a snapshot that was set aside is intact; using it again");
             file.rename(path)?;
-            sync_folder(folder)?;
+            sync_folder(dir)?;
             return Ok(Some(file));
         }
     }

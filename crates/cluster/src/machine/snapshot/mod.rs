@@ -1,4 +1,4 @@
-//! Snapshots: files with the whole state, the folder that they are in, and their transfer from another node.
+//! Snapshots: the file format, the snapshot directory, and transfers from other nodes.
 
 mod file;
 mod folder;

@@ -1,6 +1,6 @@
-//! Writes snapshot files, and receives those of other nodes. What was received of a snapshot stays in a partial file: a
-//! transfer that was cut short, by the network or by the end of this process, continues there. The file is named after
-//! the head of the snapshot, so parts of two snapshots are never mixed; at the end the digest of the whole is checked.
+//! Writes snapshot files and receives snapshots from other nodes. Received frames are kept in a partial file, so a
+//! transfer can resume after a network failure or a restart. The file is named after the snapshot's header, so parts of
+//! two snapshots are never mixed. The digest of the whole state is verified at the end.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -28,7 +28,7 @@ use crate::{
 
 /// Received frames that may wait to be written.
 const FRAMES_WAITING: usize = 4;
-/// A file is synced whenever this much was written: all of it at the end would delay the log, which shares the disk.
+/// A file is synced after every this many bytes. One large sync at the end would delay the log, which shares the disk.
 const UNSYNCED_BYTES: usize = 32 * 1024 * 1024;
 
 const ENDING: &str = ".part";
@@ -37,13 +37,13 @@ const ENDING: &str = ".part";
 pub(crate) struct PartialSnapshot {
     /// The body of the first frame; empty when nothing was received.
     pub(crate) head: Bytes,
-    /// The number of frames behind it.
+    /// The number of frames after the header.
     pub(crate) frames: u64,
-    /// Where the last of them ends.
+    /// The offset at which the last frame ends.
     end: u64,
 }
 
-/// The transfers into one folder. Only the one that was begun last may write.
+/// Coordinates the transfers into one directory. Only the most recently started transfer may write.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     last: Mutex<u64>,
@@ -51,7 +51,7 @@ pub(crate) struct Transfers {
 }
 
 impl Transfers {
-    /// The number of frames received since the start.
+    /// Returns the number of frames received since startup.
     pub(super) fn frames(&self) -> u64 {
         self.frames.load(Ordering::Relaxed)
     }
@@ -62,36 +62,36 @@ impl Transfers {
         *last
     }
 
-    /// While the guard is held no other transfer begins.
+    /// Returns a guard that prevents another transfer from starting.
     ///
     /// # Errors
-    /// Another one has begun since `number`.
+    /// Fails if another transfer has started since transfer `number`.
     fn may_write(&self, number: u64) -> io::Result<MutexGuard<'_, u64>> {
         let last = lock(&self.last);
         if *last == number {
             Ok(last)
         } else {
-            Err(io::Error::new(io::ErrorKind::ResourceBusy, "another transfer of a snapshot has begun"))
+            Err(io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot transfer has started"))
         }
     }
 }
 
-/// Writes a snapshot file. Dropped before the end, only what came from another node stays.
+/// Writes a snapshot file. If the writer is dropped early, a local snapshot is removed and a received one is kept.
 ///
-/// What comes from another node is decoded while more is received: after the last frame the state is there.
+/// Received frames are decoded while the transfer continues, so the state is ready right after the last frame.
 #[derive(Debug)]
 pub(super) struct SnapshotWriter {
     file: Option<File>,
     path: PathBuf,
     space: Option<Arc<FreeSpace>>,
-    /// For a snapshot of another node.
+    /// The transfer and its number, if the snapshot comes from another node.
     transfer: Option<(Arc<Transfers>, u64)>,
     loader: Option<StateLoader>,
     unsynced_bytes: usize,
 }
 
 impl SnapshotWriter {
-    /// Begins a snapshot of this node.
+    /// Starts a local snapshot.
     pub(super) fn create(path: PathBuf, head: Bytes, space: Option<Arc<FreeSpace>>) -> io::Result<Self> {
         let mut file = File::create_new(&path)?;
         file.write_all(MAGIC)?;
@@ -101,25 +101,26 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Continues the snapshot of another node with this head, behind its first `after` frames.
+    /// Resumes another node's snapshot with this header after its first `after` frames.
     pub(super) fn resume(
-        folder: &Path,
+        dir: &Path,
         head: Bytes,
         after: u64,
         space: Option<Arc<FreeSpace>>,
         transfers: &Arc<Transfers>,
     ) -> io::Result<Self> {
-        let path = folder.join(format!("{}{ENDING}", name(&head)));
-        // Not under the lock: it may take long, and the transfer before this one would wait on the network's threads.
+        let path = dir.join(format!("{}{ENDING}", name(&head)));
+        // Read outside the lock: this may be slow, and would block the previous transfer on the network threads.
         let partial = read(&path, after)?.filter(|partial| partial.head == head);
         let number = transfers.begin();
         let guard = transfers.may_write(number)?;
-        for other in partial_files(folder)?.filter(|other| *other != path) {
+        for other in partial_files(dir)?.filter(|other| *other != path) {
             fs::remove_file(other)?;
         }
         let existing = partial.as_ref().map_or(0, |partial| partial.frames);
         if existing < after {
-            let message = format!("{existing} frames of the snapshot are held, and not {after}");
+            let message =
+                format!("cannot resume the snapshot at frame {after}: only {existing} frames were received");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         let mut file = OpenOptions::new().create(true).truncate(false).write(true).open(&path)?;
@@ -142,8 +143,8 @@ impl SnapshotWriter {
     }
 
     /// # Errors
-    /// Also when the disk is nearly full, because the rest belongs to the log. After an error the file is removed: it
-    /// might read well and not be durable.
+    /// Also fails if the disk is nearly full, because the remaining space is reserved for the log. After an error the
+    /// file is removed, because it might be readable without being durable.
     pub(super) fn push(&mut self, frame: &Frame) -> io::Result<()> {
         self.write(|file| frame.write(file))?;
         self.unsynced_bytes += frame.body.len();
@@ -168,7 +169,7 @@ impl SnapshotWriter {
     fn write(&mut self, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
         let guard =
             self.transfer.as_ref().map(|(transfers, number)| transfers.may_write(*number)).transpose()?;
-        let file = self.file.as_mut().ok_or_else(|| io::Error::other("the snapshot is finished already"))?;
+        let file = self.file.as_mut().ok_or_else(|| io::Error::other("the snapshot is already finished"))?;
         let has_space = self.space.as_ref().map_or(Ok(()), |space| space.check());
         let written = has_space.and_then(|()| write(file));
         if written.is_err() {
@@ -178,8 +179,8 @@ impl SnapshotWriter {
         written
     }
 
-    /// Makes the file durable under a name that no other transfer uses, and checks the state of a received one. It is
-    /// still to be adopted.
+    /// Syncs the file, gives it a unique name, and verifies the state if the snapshot was received. The caller must
+    /// still adopt the file.
     pub(super) fn finish(mut self) -> Result<SnapshotFile, RestoreError> {
         self.write(|file| file.sync_all())?;
         let guard =
@@ -207,16 +208,17 @@ impl Drop for SnapshotWriter {
     }
 }
 
-/// Receives a snapshot on a thread of its own. Dropped before the end, what was received stays for the next transfer.
+/// Receives a snapshot on a blocking thread. If it is dropped early, the received frames are kept for the next
+/// transfer.
 #[derive(Debug)]
 pub(crate) struct SnapshotReceiver {
-    /// `None` is the end: a closed channel does not say that everything was received.
+    /// `None` marks the end of the snapshot. A closed channel alone does not mean that all frames were received.
     frames: mpsc::Sender<Option<Frame>>,
     writing: JoinHandle<Result<Option<SnapshotFile>, RestoreError>>,
 }
 
 impl SnapshotReceiver {
-    /// `begin` may take long.
+    /// `begin` runs on the blocking thread, so it may be slow.
     pub(super) fn start(
         begin: impl FnOnce() -> io::Result<SnapshotWriter> + Send + 'static,
         on_error: impl FnOnce(&RestoreError) + Send + 'static,
@@ -227,15 +229,15 @@ impl SnapshotReceiver {
         Self { frames, writing }
     }
 
-    /// Returns false once the receiver has stopped; [`Self::finish`] says why.
+    /// Returns false once the receiver has stopped; [`Self::finish`] then returns the error.
     pub(crate) async fn push(&self, frame: Frame) -> bool {
         self.frames.send(Some(frame)).await.is_ok()
     }
 
-    /// Everything was received: returns the snapshot when it is durable and its state was checked. It is still to be
-    /// adopted.
+    /// Signals that all frames were received, and returns the snapshot once it is durable and its state is verified.
+    /// The caller must still adopt it.
     pub(crate) async fn finish(self) -> io::Result<SnapshotFile> {
-        // When this cannot be sent, the thread has ended with an error.
+        // If the send fails, the thread has exited with an error, which `cancel` returns.
         drop(self.frames.send(None).await);
         self.cancel().await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
@@ -247,7 +249,7 @@ impl SnapshotReceiver {
     }
 }
 
-/// Returns the file when everything was received, and `None` when the transfer was cut short.
+/// Returns the file if all frames were received, or `None` if the transfer was interrupted.
 fn write_received(
     begin: impl FnOnce() -> io::Result<SnapshotWriter>,
     mut received: mpsc::Receiver<Option<Frame>>,
@@ -264,23 +266,24 @@ fn write_received(
 
 fn abandon(file: &mut Option<File>, path: &Path) {
     *file = None;
-    // A file that cannot be removed does no harm: it is checked frame by frame, and removed with the next one.
+    // A leftover file is harmless: it is verified frame by frame, and the next transfer removes it.
     drop(fs::remove_file(path));
 }
 
-/// The sound part of the snapshot whose transfer was begun last.
-pub(super) fn partial(folder: &Path) -> io::Result<PartialSnapshot> {
-    let path = partial_files(folder)?.next();
+/// Returns the intact prefix of the most recent transfer.
+pub(super) fn partial(dir: &Path) -> io::Result<PartialSnapshot> {
+    let path = partial_files(dir)?.next();
     Ok(path.map(|path| read(&path, u64::MAX)).transpose()?.flatten().unwrap_or_default())
 }
 
-fn partial_files(folder: &Path) -> io::Result<impl Iterator<Item = PathBuf>> {
-    let paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+fn partial_files(dir: &Path) -> io::Result<impl Iterator<Item = PathBuf>> {
+    let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     Ok(paths.into_iter().filter(|path| path.to_string_lossy().ends_with(ENDING)))
 }
 
-/// The sound frames at the beginning of a file, `most` at most; `None` when there is no file or no head.
-fn read(path: &Path, most: u64) -> io::Result<Option<PartialSnapshot>> {
+/// Reads up to `max_frames` intact frames from the start of a file. Returns `None` if the file or its header is
+/// missing.
+fn read(path: &Path, max_frames: u64) -> io::Result<Option<PartialSnapshot>> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -289,7 +292,7 @@ fn read(path: &Path, most: u64) -> io::Result<Option<PartialSnapshot>> {
     let Some(mut frames) = sound(Frames::new(Arc::new(file)))? else { return Ok(None) };
     let Some(head) = frames.next().map(sound).transpose()?.flatten() else { return Ok(None) };
     let mut partial = PartialSnapshot { head: head.body, frames: 0, end: frames.offset() };
-    while partial.frames < most
+    while partial.frames < max_frames
         && let Some(frame) = frames.next()
         && sound(frame)?.is_some()
     {
@@ -299,7 +302,7 @@ fn read(path: &Path, most: u64) -> io::Result<Option<PartialSnapshot>> {
     Ok(Some(partial))
 }
 
-/// `None` for what is torn or damaged. Other errors are those of the disk.
+/// Maps errors from torn or damaged data to `None`, and passes disk errors on.
 fn sound<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Ok(read) => Ok(Some(read)),
@@ -310,9 +313,9 @@ fn sound<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Removes partial snapshots that do not reach further than the newest one.
-pub(super) fn remove_partial(folder: &Path, is_ahead: impl Fn(&[u8]) -> bool) -> io::Result<()> {
-    for path in partial_files(folder)? {
+/// Removes partial snapshots that are not newer than the newest snapshot.
+pub(super) fn remove_partial(dir: &Path, is_ahead: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+    for path in partial_files(dir)? {
         if !read(&path, 0)?.is_some_and(|partial| is_ahead(&partial.head)) {
             remove_if_exists(&path)?;
         }

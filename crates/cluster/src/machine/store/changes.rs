@@ -1,5 +1,5 @@
-//! The changes since a snapshot, stored as compressed lists of rows with their last values. Nobody looks up a single
-//! row in sled, which would take several times the memory and the time for one value per row.
+//! The changes since a snapshot, stored as compressed lists of rows with their latest values. Rows are never looked up
+//! individually in sled, and one sled value per row would take several times the memory and time.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -38,7 +38,7 @@ impl ChangedRows {
     /// Adds records in the order of their changes.
     ///
     /// # Errors
-    /// An audit record is removed: they are only appended.
+    /// Fails if a record removes an audit record, because the audit log is append-only.
     pub(crate) fn add(&mut self, records: Vec<Record>) -> io::Result<()> {
         for Record { table, key, value } in records {
             if table == AuditRecord::TAG {
@@ -62,7 +62,7 @@ impl ChangedRows {
 }
 
 fn audit_record_removed() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, "an audit record was removed: they are only appended")
+    io::Error::new(io::ErrorKind::InvalidInput, "cannot remove an audit record: the audit log is append-only")
 }
 
 /// Adds a list to a batch under its number, in parts.
@@ -75,7 +75,7 @@ pub(super) fn insert(batch: &mut sled::Batch, number: u64, list: &[u8]) -> io::R
     Ok(())
 }
 
-/// All lists of a store in order. Their numbers are 1, 2, 3 …
+/// Reads all lists of a store in order. They are numbered consecutively from 1.
 pub(super) fn read(db: &sled::Db) -> Result<Vec<Bytes>, RestoreError> {
     let mut lists: Vec<Vec<u8>> = Vec::new();
     let mut parts = 0;
@@ -98,19 +98,19 @@ pub(super) fn read(db: &sled::Db) -> Result<Vec<Bytes>, RestoreError> {
     Ok(lists.into_iter().map(Bytes::from).collect())
 }
 
-/// For each row that has changed since a snapshot, by table and key, the number of the list with its last value. The
-/// snapshot itself counts as list 0.
+/// Maps each row that has changed since a snapshot, by table and key, to the number of the list with its latest value.
+/// The snapshot itself counts as list 0.
 #[derive(Debug, Default)]
 pub(crate) struct NewestLists(BTreeMap<u8, HashMap<Vec<u8>, u64>>);
 
 impl NewestLists {
-    /// Reads through `lists`, whose numbers begin with 1.
+    /// Indexes `lists`, which are numbered from 1.
     pub(crate) fn of(lists: &[Bytes]) -> Result<Self, RestoreError> {
         let mut newest = Self::default();
         for (number, list) in (1..).zip(lists) {
             let list = compression::decompress(list)?;
             for record in postcard::from_bytes::<Vec<RecordRef<'_>>>(&list).map_err(invalid_data)? {
-                // Each list has a part of its own of a group of audit records.
+                // Each list has a distinct part of an audit record group, so groups never replace each other.
                 if record.table != GROUPS {
                     newest.0.entry(record.table).or_default().insert(record.key.to_vec(), number);
                 }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_counts_in_the_newest_list_that_has_it() {
+    fn the_newest_list_that_contains_a_row_wins() {
         let lists = [vec![row(1, Some(1)), row(2, Some(1))], vec![row(1, None)]];
         let lists = lists.map(|list| Bytes::from(compress(list).unwrap().remove(0)));
         let newest = NewestLists::of(&lists).unwrap();
@@ -180,7 +180,7 @@ mod tests {
         for number in 1..300 {
             let remove = RemoveIdentity { name: format!("orders-{number}").parse().unwrap() };
             let stamped = StampedCommand { at: Time(number), actor: "alice".into(), command: remove.into() };
-            // There is none: a refusal is audited as well.
+            // The identity does not exist, but refusals are audited too.
             state.apply(&stamped).unwrap_err();
         }
         let mut changes = state.drain_changes();

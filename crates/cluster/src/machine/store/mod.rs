@@ -1,10 +1,12 @@
-//! The changes since the newest snapshot, in sled. Snapshot and log have everything that is in here, so a store that
-//! cannot be used is given up. Sled is never trusted: the digest of the whole state is recomputed when a store is
-//! opened.
+//! Stores the changes since the newest snapshot in sled. The snapshot and the log contain all of this data, so an
+//! unusable store is simply discarded. Sled is never trusted: the digest of the whole state is recomputed when a store
+//! is opened.
 //!
-//! One tree. Keys and values:
-//! - `m` / format, [`StatePosition`] and [`BaseSnapshot`], postcard / written with every batch;
-//! - `l`, 64-bit number, 16-bit part, big-endian / a part of a list of [`changes`], no longer than [`PART_BYTES`].
+//! The store has one tree with two kinds of keys:
+//! - `m` maps to the format, [`StatePosition`] and [`BaseSnapshot`], encoded with postcard and written with every
+//!   batch.
+//! - `l`, a 64-bit list number and a 16-bit part number (big-endian) map to one part of a list of [`changes`], at most
+//!   [`PART_BYTES`] long.
 
 mod changes;
 mod next_generation;
@@ -31,10 +33,10 @@ pub(crate) use changes::{ChangedRows, NewestLists};
 pub(crate) use next_generation::NextGeneration;
 
 const FORMAT: u16 = 6;
-/// Longest value. A leaf of sled's tree has up to 17 of them and must stay below 128 KiB: sled writes longer ones to
-/// files of their own, which it never syncs.
+/// Maximum value size. A leaf of sled's tree has up to 17 values and must stay below 128 KiB, because sled writes
+/// larger leaves to separate files, which it never syncs.
 const PART_BYTES: usize = 6 * 1024;
-/// Sled's page cache can be small: nothing is read except at a start.
+/// Sled's page cache can be small, because the store is only read at startup.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Sled unlocks a store some time after its last handle is gone.
@@ -58,60 +60,61 @@ impl BaseSnapshot {
     }
 }
 
-/// Its folder has numbered generations. Each snapshot begins a new one, and then the old one is removed.
+/// The store's directory contains numbered generations. Each snapshot starts a new one, and the old one is then
+/// removed.
 pub(crate) struct Store {
-    folder: PathBuf,
+    dir: PathBuf,
     generation: u64,
     db: sled::Db,
-    /// `None` when the store has all rows.
+    /// `None` if the store itself contains all rows.
     base: Option<BaseSnapshot>,
-    /// The number of lists in it.
+    /// The number of change lists in the store.
     lists: u64,
 }
 
 impl Store {
-    /// Opens the store under `folder`, or creates an empty one, and loads the state from it and the newest snapshot.
+    /// Opens the store under `dir`, or creates an empty one, and loads the state from it and the newest snapshot.
     pub(crate) fn open(
-        folder: PathBuf,
+        dir: PathBuf,
         newest: Option<&SnapshotFile>,
     ) -> io::Result<(Self, State, StatePosition)> {
-        create_folder(&folder)?;
-        let mut generations = generations(&folder)?;
+        create_folder(&dir)?;
+        let mut generations = generations(&dir)?;
         generations.sort_unstable();
         let last = generations.last().copied().unwrap_or(0);
         let mut usable = None;
         while let Some(generation) = generations.pop() {
-            match Self::open_when_free(&folder, generation, newest) {
+            match Self::open_when_free(&dir, generation, newest) {
                 Ok(opened) => {
                     usable = Some(opened);
                     break;
                 }
-                Err(RestoreError::Unfinished) => fs::remove_dir_all(path(&folder, generation))?,
-                // The snapshot is newer, came from another node or is damaged, or another build wrote the store.
+                Err(RestoreError::Unfinished) => fs::remove_dir_all(path(&dir, generation))?,
+                // The snapshot is newer, came from another node or is damaged, or a different version wrote the store.
                 Err(
                     error @ (RestoreError::BaseMissing | RestoreError::BaseDamaged | RestoreError::Format(_)),
                 ) => {
-                    tracing::warn!(%error, "the stored changes are given up: on with the snapshot and the log");
-                    fs::remove_dir_all(path(&folder, generation))?;
+                    tracing::warn!(%error, "discarding the stored changes; recovering from the snapshot and the log");
+                    fs::remove_dir_all(path(&dir, generation))?;
                 }
                 Err(error @ RestoreError::InUse) => {
                     return Err(io::Error::new(io::ErrorKind::WouldBlock, error));
                 }
                 Err(RestoreError::Io(error)) if is_disk_error(&error) => return Err(error),
                 Err(error) if error.is_newer() => return Err(error.into()),
-                Err(error) => set_aside(&folder, generation, &error)?,
+                Err(error) => set_aside(&dir, generation, &error)?,
             }
         }
         for older in generations {
-            fs::remove_dir_all(path(&folder, older))?;
+            fs::remove_dir_all(path(&dir, older))?;
         }
         match usable {
             Some(opened) => Ok(opened),
-            None => Ok((Self::create(&folder, last + 1)?, State::default(), StatePosition::default())),
+            None => Ok((Self::create(&dir, last + 1)?, State::default(), StatePosition::default())),
         }
     }
 
-    /// Writes changed rows and the position that they lead to, atomically but not yet durably.
+    /// Writes changed rows and the resulting position atomically, but does not sync them.
     pub(crate) fn write(&mut self, rows: ChangedRows, position: &StatePosition) -> io::Result<()> {
         self.write_rows(rows, Some(position))
     }
@@ -133,7 +136,7 @@ impl Store {
     /// `sync_data`.
     pub(crate) fn checkpoint(&self) -> io::Result<()> {
         self.db.flush().map_err(io_error)?;
-        File::open(path(&self.folder, self.generation).join("db"))?.sync_data()
+        File::open(path(&self.dir, self.generation).join("db"))?.sync_data()
     }
 
     /// The size of its files.
@@ -141,62 +144,60 @@ impl Store {
         self.db.size_on_disk().map_err(io_error)
     }
 
-    /// Whether a snapshot was read together with it.
+    /// Returns whether the store was loaded on top of a snapshot.
     pub(crate) const fn has_base(&self) -> bool {
         self.base.is_some()
     }
 
     pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
-    /// Begins a new store on a snapshot of everything in this one, which is the state at `position`.
+    /// Replaces this store with an empty one that is based on the snapshot of its state at `position`.
     pub(crate) fn start_over(self, position: &StatePosition) -> io::Result<Self> {
-        let next = NextGeneration::begin(&self.folder, position)?;
+        let next = NextGeneration::begin(&self.dir, position)?;
         drop(self);
         next.finish(position)
     }
 
-    /// Removes all generations under `folder`, none of which may be open.
-    pub(crate) fn remove_all(folder: &Path) -> io::Result<()> {
-        generations(folder)?
-            .into_iter()
-            .try_for_each(|generation| fs::remove_dir_all(path(folder, generation)))
+    /// Removes all generations under `dir`, none of which may be open.
+    pub(crate) fn remove_all(dir: &Path) -> io::Result<()> {
+        generations(dir)?.into_iter().try_for_each(|generation| fs::remove_dir_all(path(dir, generation)))
     }
 
-    fn create(folder: &Path, generation: u64) -> io::Result<Self> {
-        let db = open_db(&path(folder, generation)).map_err(io_error)?;
-        sync_folder(&path(folder, generation))?;
-        sync_folder(folder)?;
-        Ok(Self { folder: folder.to_path_buf(), generation, db, base: None, lists: 0 })
+    fn create(dir: &Path, generation: u64) -> io::Result<Self> {
+        let db = open_db(&path(dir, generation)).map_err(io_error)?;
+        sync_folder(&path(dir, generation))?;
+        sync_folder(dir)?;
+        Ok(Self { dir: dir.to_path_buf(), generation, db, base: None, lists: 0 })
     }
 
-    /// Waits for a while if the store is in use.
+    /// Opens a generation, waiting up to [`IN_USE_TIMEOUT`] while it is locked.
     fn open_when_free(
-        folder: &Path,
+        dir: &Path,
         generation: u64,
         newest: Option<&SnapshotFile>,
     ) -> Result<(Self, State, StatePosition), RestoreError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match Self::open_generation(folder, generation, newest) {
-                Err(RestoreError::InUse) if begun.elapsed() < IN_USE_TIMEOUT => thread::sleep(IN_USE_POLL),
+            match Self::open_generation(dir, generation, newest) {
+                Err(RestoreError::InUse) if started.elapsed() < IN_USE_TIMEOUT => thread::sleep(IN_USE_POLL),
                 opened => return opened,
             }
         }
     }
 
     fn open_generation(
-        folder: &Path,
+        dir: &Path,
         generation: u64,
         newest: Option<&SnapshotFile>,
     ) -> Result<(Self, State, StatePosition), RestoreError> {
-        // Sled panics over some damage.
+        // Sled panics on some kinds of damage.
         let opened = std::panic::catch_unwind(AssertUnwindSafe(|| -> Result<_, RestoreError> {
-            let db = open_db(&path(folder, generation)).map_err(|error| {
+            let db = open_db(&path(dir, generation)).map_err(|error| {
                 if is_in_use(&error) { RestoreError::InUse } else { RestoreError::Io(io_error(error)) }
             })?;
-            // Without its position it was only begun when the process ended.
+            // A generation without a position was still being created when the process exited.
             let (position, base) = read_meta(&db)?.ok_or(RestoreError::Unfinished)?;
             let snapshot = newest.filter(|newest| Some(BaseSnapshot::at(&newest.head().position)) == base);
             if base.is_some() && snapshot.is_none() {
@@ -206,8 +207,8 @@ impl Store {
             if state.digest() != position.digest {
                 return Err(RestoreError::Digest);
             }
-            let folder = folder.to_path_buf();
-            Ok((Self { folder, generation, db, base, lists }, state, position))
+            let dir = dir.to_path_buf();
+            Ok((Self { dir, generation, db, base, lists }, state, position))
         }));
         opened.unwrap_or(Err(RestoreError::Panicked))
     }
@@ -249,13 +250,13 @@ fn open_db(path: &Path) -> sled::Result<sled::Db> {
     sled::Config::new().path(path).cache_capacity(CACHE_BYTES).flush_every_ms(None).open()
 }
 
-/// Only the message of sled's error says that a store is in use.
+/// Sled reports a locked store only through the text of its error.
 fn is_in_use(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(error) if error.to_string().contains("could not acquire lock"))
 }
 
-/// Whether it is an error of the disk or the system, which says nothing about the content. A damaged store makes sled
-/// ask for impossible things, which have other errors.
+/// Returns whether the error comes from the disk or the OS, and so says nothing about the content. A damaged store
+/// makes sled issue invalid requests, which fail with other errors.
 fn is_disk_error(error: &io::Error) -> bool {
     let errors = [Errno::EIO, Errno::EROFS, Errno::EACCES, Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM];
     is_disk_full(error) || errors.iter().any(|errno| error.raw_os_error() == Some(*errno as i32))
@@ -271,25 +272,25 @@ fn io_error(error: sled::Error) -> io::Error {
     }
 }
 
-fn path(folder: &Path, generation: u64) -> PathBuf {
-    folder.join(format!("{generation:010}"))
+fn path(dir: &Path, generation: u64) -> PathBuf {
+    dir.join(format!("{generation:010}"))
 }
 
-fn generations(folder: &Path) -> io::Result<Vec<u64>> {
-    let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
+fn generations(dir: &Path) -> io::Result<Vec<u64>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
     Ok(names.iter().filter_map(|name| name.to_str()?.parse().ok()).collect())
 }
 
 /// Keeps the damaged store for inspection, replacing the previous one.
-fn set_aside(folder: &Path, generation: u64, error: &RestoreError) -> io::Result<()> {
-    let aside = folder.join("damaged");
+fn set_aside(dir: &Path, generation: u64, error: &RestoreError) -> io::Result<()> {
+    let aside = dir.join("damaged");
     if aside.exists() {
         fs::remove_dir_all(&aside)?;
     }
     tracing::error!(
         error = error as &dyn std::error::Error,
         aside = %aside.display(),
-        "the stored state is damaged: it was set aside and will be built again",
+        "the stored state is damaged: it was set aside and will be rebuilt",
     );
-    fs::rename(path(folder, generation), aside)
+    fs::rename(path(dir, generation), aside)
 }

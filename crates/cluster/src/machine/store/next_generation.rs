@@ -1,6 +1,6 @@
-//! The next generation of the store, which takes the changes since a snapshot while that is being made. Until the
-//! snapshot is durable the present generation stays, which has everything before it; a node that starts meanwhile uses
-//! that one.
+//! The next generation of the store, which receives changes while a snapshot is being built. The current generation has
+//! everything before the snapshot and is kept until the snapshot is durable, so a node that restarts in between uses
+//! it.
 
 use std::{fs, io, path::Path};
 
@@ -10,10 +10,10 @@ use crate::machine::StatePosition;
 pub(crate) struct NextGeneration(Store);
 
 impl NextGeneration {
-    /// Creates an empty generation on a snapshot of the state at `position`.
-    pub(crate) fn begin(folder: &Path, position: &StatePosition) -> io::Result<Self> {
-        let last = generations(folder)?.into_iter().max().unwrap_or(0);
-        let store = Store::create(folder, last + 1)?;
+    /// Creates an empty generation based on the snapshot at `position`.
+    pub(crate) fn begin(dir: &Path, position: &StatePosition) -> io::Result<Self> {
+        let last = generations(dir)?.into_iter().max().unwrap_or(0);
+        let store = Store::create(dir, last + 1)?;
         Ok(Self(Store { base: Some(BaseSnapshot::at(position)), ..store }))
     }
 
@@ -30,15 +30,15 @@ impl NextGeneration {
         self.0.bytes()
     }
 
-    /// Makes the rows durable, and then the position, without which a generation is unfinished. Removes all other
-    /// generations: none of them may be open.
+    /// Syncs the rows and then the position, which marks the generation as finished. Removes all other generations,
+    /// none of which may be open.
     pub(crate) fn finish(mut self, position: &StatePosition) -> io::Result<Store> {
         self.0.checkpoint()?;
         self.0.write(ChangedRows::default(), position)?;
         self.0.checkpoint()?;
-        for other in generations(&self.0.folder)? {
+        for other in generations(&self.0.dir)? {
             if other != self.0.generation {
-                fs::remove_dir_all(path(&self.0.folder, other))?;
+                fs::remove_dir_all(path(&self.0.dir, other))?;
             }
         }
         Ok(self.0)

@@ -27,7 +27,7 @@ fn long_record(name: &str, length: usize) -> Record {
         keys_from: None,
         declared_tasks: None,
     };
-    // As a table writes it: without the last fields while they say nothing.
+    // Encode it as a table does, which omits trailing fields that have default values.
     let mut value = postcard::to_stdvec(&identity).unwrap();
     assert_eq!(value.split_off(value.len() - 5), [0; 5]);
     Record { table: Identity::TAG, key: postcard::to_stdvec(&identity.name).unwrap(), value: Some(value) }
@@ -45,8 +45,8 @@ fn position_of(state: &State) -> StatePosition {
 
 #[test]
 fn long_rows_are_stored_in_parts_and_leave_none_behind() {
-    let folder = TempDir::new().unwrap();
-    let (mut store, _, _) = Store::open(folder.path().to_path_buf(), None).unwrap();
+    let dir = TempDir::new().unwrap();
+    let (mut store, _, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
     let short = long_record("neighbour", 10);
     for length in [300_000, 70_000, 10, 200_000] {
         let records = vec![long_record("long", length), short.clone()];
@@ -54,7 +54,7 @@ fn long_rows_are_stored_in_parts_and_leave_none_behind() {
         store.write(changed_rows(records), &position_of(&state)).unwrap();
         store.checkpoint().unwrap();
         drop(store);
-        let (reopened, loaded, _) = Store::open(folder.path().to_path_buf(), None).unwrap();
+        let (reopened, loaded, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
         assert_eq!(loaded.digest(), state.digest(), "{length}");
         store = reopened;
     }
@@ -63,16 +63,16 @@ fn long_rows_are_stored_in_parts_and_leave_none_behind() {
     store.write(changed_rows(vec![gone]), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
-    let (_, loaded, _) = Store::open(folder.path().to_path_buf(), None).unwrap();
+    let (_, loaded, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!(loaded.digest(), state.digest());
 }
 
 /// A snapshot with these rows, and a store that is based on it.
-fn store_on_snapshot(folder: &Path, rows: &BTreeMap<String, Record>) -> (SnapshotFolder, Store) {
+fn store_on_snapshot(dir: &Path, rows: &BTreeMap<String, Record>) -> (SnapshotFolder, Store) {
     let state = state_of(rows);
-    let snapshots = SnapshotFolder::open(folder.join("snapshots")).unwrap();
+    let snapshots = SnapshotFolder::open(dir.join("snapshots")).unwrap();
     snapshots.write(&state, position_of(&state)).unwrap();
-    let next = NextGeneration::begin(&folder.join("state"), &position_of(&state)).unwrap();
+    let next = NextGeneration::begin(&dir.join("state"), &position_of(&state)).unwrap();
     (snapshots, next.finish(&position_of(&state)).unwrap())
 }
 
@@ -81,14 +81,14 @@ fn state_of(rows: &BTreeMap<String, Record>) -> State {
 }
 
 #[test]
-fn rows_of_a_snapshot_change_go_and_come_back() {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("state")).unwrap();
+fn rows_of_a_snapshot_can_be_changed_removed_and_recreated() {
+    let dir = TempDir::new().unwrap();
+    fs::create_dir(dir.path().join("state")).unwrap();
     let row =
         |number: usize, length| (format!("row-{number}"), long_record(&format!("row-{number}"), length));
     let mut rows: BTreeMap<_, _> = (0..20).map(|number| row(number, number * 10_000)).collect();
-    let (snapshots, mut store) = store_on_snapshot(folder.path(), &rows);
-    // In each round a row goes, and another one changes its length across the limit of a part, is new or comes back.
+    let (snapshots, mut store) = store_on_snapshot(dir.path(), &rows);
+    // Each round removes one row and writes another, which is new, recreated, or resized across the part size limit.
     for round in 0..30 {
         let (gone, changed) = (round % 20, (round * 7 + 3) % 25);
         let (name, record) = row(changed, (round * 37 % 20) * 10_000);
@@ -102,7 +102,7 @@ fn rows_of_a_snapshot_change_go_and_come_back() {
         store.write(changed_rows(records), &position_of(&state)).unwrap();
         store.checkpoint().unwrap();
         drop(store);
-        let opened = Store::open(folder.path().join("state"), snapshots.newest().as_ref());
+        let opened = Store::open(dir.path().join("state"), snapshots.newest().as_ref());
         let (reopened, loaded, _) = opened.unwrap();
         assert_eq!((loaded.digest(), loaded.count_records()), (state.digest(), rows.len() as u64), "{round}");
         store = reopened;
@@ -110,59 +110,59 @@ fn rows_of_a_snapshot_change_go_and_come_back() {
 }
 
 #[test]
-fn a_store_of_another_format_is_given_up() {
-    let folder = TempDir::new().unwrap();
-    let (mut store, _, _) = Store::open(folder.path().to_path_buf(), None).unwrap();
+fn a_store_of_another_format_is_discarded() {
+    let dir = TempDir::new().unwrap();
+    let (mut store, _, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
     let records = vec![long_record("one", 10)];
     let state = State::load::<RestoreError>(records.iter().cloned().map(Ok)).unwrap();
     store.write(changed_rows(records), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
-    let generation = fs::read_dir(folder.path()).unwrap().next().unwrap().unwrap().path();
-    // Sled gives a store back some time after its last handle is gone.
+    let generation = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
+    // Sled unlocks a store some time after its last handle is dropped.
     let db = std::iter::repeat_with(|| sled::open(&generation)).find_map(Result::ok).unwrap();
     let mut meta = db.get("m").unwrap().unwrap().to_vec();
     meta[0] -= 1;
     db.insert("m", meta).unwrap();
     db.flush().unwrap();
     drop(db);
-    let (_, loaded, position) = Store::open(folder.path().to_path_buf(), None).unwrap();
+    let (_, loaded, position) = Store::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!((loaded.count_records(), position.applied), (0, None), "log and snapshot have the rest");
-    assert!(!generation.exists() && !folder.path().join("damaged").exists());
+    assert!(!generation.exists() && !dir.path().join("damaged").exists());
 }
 
 #[test]
-fn a_stored_state_without_its_digest_is_set_aside() {
-    let folder = TempDir::new().unwrap();
-    let (mut store, _, _) = Store::open(folder.path().to_path_buf(), None).unwrap();
+fn a_stored_state_with_a_wrong_digest_is_set_aside() {
+    let dir = TempDir::new().unwrap();
+    let (mut store, _, _) = Store::open(dir.path().to_path_buf(), None).unwrap();
     let state = State::load::<RestoreError>([Ok(long_record("one", 10))]).unwrap();
     // As if sled had lost a row.
     store.write(ChangedRows::default(), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
-    let (store, loaded, position) = Store::open(folder.path().to_path_buf(), None).unwrap();
+    let (store, loaded, position) = Store::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!(loaded.digest(), State::default().digest());
     assert_eq!(position.applied, None);
-    assert!(folder.path().join("damaged").exists());
+    assert!(dir.path().join("damaged").exists());
     drop(store);
-    let (_, _, position) = Store::open(folder.path().to_path_buf(), None).unwrap();
+    let (_, _, position) = Store::open(dir.path().to_path_buf(), None).unwrap();
     assert_eq!(position.applied, None);
 }
 
 #[test]
-fn a_damaged_store_leads_to_the_former_state_or_an_empty_one() {
-    let folder = TempDir::new().unwrap();
-    fs::create_dir(folder.path().join("state")).unwrap();
+fn a_damaged_store_loads_as_an_earlier_state_or_an_empty_one() {
+    let dir = TempDir::new().unwrap();
+    fs::create_dir(dir.path().join("state")).unwrap();
     let row = |number: u32| (number.to_string(), long_record(&format!("row-{number}"), 200));
     let below = (0..100).map(row).collect();
-    let (snapshots, mut store) = store_on_snapshot(folder.path(), &below);
+    let (snapshots, mut store) = store_on_snapshot(dir.path(), &below);
     let records = (50..200).map(|number| row(number).1);
     let gone = (0..20).map(|number| Record { value: None, ..row(number).1 });
     let state = state_of(&(20..200).map(row).collect());
     store.write(changed_rows(records.chain(gone).collect()), &position_of(&state)).unwrap();
     store.checkpoint().unwrap();
     drop(store);
-    let generation = fs::read_dir(folder.path().join("state")).unwrap().next().unwrap().unwrap().path();
+    let generation = fs::read_dir(dir.path().join("state")).unwrap().next().unwrap().unwrap().path();
     let whole = fs::read(generation.join("db")).unwrap();
     let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
     for trial in 0..30 {
@@ -184,7 +184,7 @@ fn a_damaged_store_leads_to_the_former_state_or_an_empty_one() {
         fs::write(target.join("db"), damaged).unwrap();
         let newest = snapshots.newest();
         let (_, loaded, position) = Store::open(copy.path().to_path_buf(), newest.as_ref()).unwrap();
-        // Of the last batch, sled may have all or nothing.
+        // Sled may keep all or none of the last batch.
         let known = [state.digest(), state_of(&below).digest()];
         if position.applied.is_some() {
             assert!(known.contains(&position.digest), "trial {trial}");
