@@ -4,7 +4,11 @@ mod address;
 
 use std::collections::BTreeMap;
 
-use model::{name::CredentialName, placeholder, resource::target::Target};
+use model::{
+    name::CredentialName,
+    placeholder::{self, PlaceholderError},
+    resource::target::Target,
+};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Map, Value};
@@ -17,6 +21,24 @@ use crate::{Address, Login, Material, params::ParamError, target};
 pub const KEYS: [&str; 9] =
     ["engine", "host", "port", "dbname", "username", "password", "credential", "version", KEPT_KEYS];
 
+/// A declared key of a bundle cannot be filled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BundleKeyError {
+    #[error("key `{key}` is reserved: Revolve already writes it")]
+    Reserved { key: String },
+    #[error("key `{key}`: {error}")]
+    UnknownField { key: String, error: UnknownFieldError },
+    #[error("key `{key}`: {error}")]
+    Template { key: String, error: PlaceholderError<UnknownFieldError> },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("there is no field `{name}`; there are {}", .available.join(", "))]
+pub struct UnknownFieldError {
+    name: String,
+    available: Vec<String>,
+}
+
 /// One version of a credential, as stores hold it and consumers read it.
 #[derive(Clone, Debug)]
 pub struct Bundle {
@@ -25,7 +47,7 @@ pub struct Bundle {
     /// Where consumers connect.
     pub address: Address,
     pub login: Login,
-    /// The same under further keys that were declared, such as `DB_PASSWORD`.
+    /// The values of the additional keys that were declared, such as `DB_PASSWORD`.
     pub named: Material,
     /// The declarations from which `named` was filled.
     pub templates: BTreeMap<String, String>,
@@ -63,13 +85,14 @@ impl Bundle {
         }
     }
 
-    /// The same with further keys: each is the name of a field, or a template with fields in it. An address field that the target
-    /// lacks is no error yet, because the secret may have it; stores fill the keys again when they have read the secret.
-    pub fn with_keys(&self, keys: &BTreeMap<String, String>) -> Result<Self, String> {
+    /// Returns a copy with additional keys, each declared as a field name or as a template over the fields. An address
+    /// field that the target lacks is not an error yet, because the secret may have it: stores fill the keys again
+    /// after reading the secret.
+    pub fn with_keys(&self, keys: &BTreeMap<String, String>) -> Result<Self, BundleKeyError> {
         self.fill_keys(keys, &self.target_address().map(|(key, _)| key))
     }
 
-    fn fill_keys(&self, keys: &BTreeMap<String, String>, may_lack: &[&str]) -> Result<Self, String> {
+    fn fill_keys(&self, keys: &BTreeMap<String, String>, may_lack: &[&str]) -> Result<Self, BundleKeyError> {
         let plain = Self { named: Material::default(), ..self.clone() };
         let mut fields = fields(Some(&plain.to_json()));
         fields.retain(|key, value| key != KEPT_KEYS && !value.is_null());
@@ -83,26 +106,30 @@ impl Bundle {
             Some(Value::String(text)) => Ok(text.clone()),
             Some(other) => Ok(other.to_string()),
             None if may_lack.contains(&name) => Ok(String::new()),
-            // The target has yet to issue them.
+            // The target has not issued the secrets yet.
             None if self.login.material.is_empty() => Ok(String::new()),
-            None => Err(format!(
-                "there is no field `{name}`; there are {}",
-                fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
-            )),
+            None => {
+                Err(UnknownFieldError { name: name.to_owned(), available: fields.keys().cloned().collect() })
+            }
         };
-        if let Some(taken) = keys.keys().find(|key| plain.is_ours(key)) {
-            return Err(format!("key `{taken}` is written anyway"));
+        if let Some(reserved) = keys.keys().find(|key| plain.is_ours(key)) {
+            return Err(BundleKeyError::Reserved { key: reserved.clone() });
         }
-        let filled = keys.iter().map(|(key, of)| {
-            let filled = if of.contains("{{") { placeholder::fill(of, text) } else { text(of) };
-            filled.map(|text| (key.clone(), text.into())).map_err(|error| format!("key `{key}`: {error}"))
+        let filled = keys.iter().map(|(key, source)| {
+            let filled = if source.contains("{{") {
+                placeholder::fill(source, text)
+                    .map_err(|error| BundleKeyError::Template { key: key.clone(), error })
+            } else {
+                text(source).map_err(|error| BundleKeyError::UnknownField { key: key.clone(), error })
+            };
+            filled.map(|text| (key.clone(), text.into()))
         });
         let named = Material::new(filled.collect::<Result<Vec<_>, _>>()?);
         Ok(Self { named, templates: keys.clone(), ..plain })
     }
 
-    /// The bundle as JSON, with the keys AWS uses for database secrets (`engine`, `host`, `port`, `dbname`,
-    /// `username`, `password`) and `credential` and `version` beside them; other secrets stand under their own names. The same
+    /// Serializes the bundle with the keys that AWS uses for database secrets (`engine`, `host`, `port`, `dbname`,
+    /// `username`, `password`), plus `credential` and `version`. Other secrets appear under their own names. The same
     /// bundle always gives the same text.
     #[must_use]
     pub fn to_json(&self) -> SecretString {
@@ -123,23 +150,23 @@ impl Bundle {
             return own;
         }
         let others = serde_json::to_string(&others).expect("what was read as JSON can be written");
-        // Two objects become one.
+        // Concatenate the two objects.
         let (own, others) = (own.expose_secret().trim_end_matches('}'), others.trim_start_matches('{'));
         format!("{own},{others}").into()
     }
 
-    /// Removes this bundle from `now`: restores its keys from `before` and leaves the others.
+    /// Removes this bundle from `current`: restores its keys from `before` and leaves the other keys unchanged.
     #[must_use]
-    pub fn to_json_without(&self, now: &SecretString, before: Option<&SecretString>) -> SecretString {
-        let (mut left, mut before) = (fields(Some(now)), fields(before));
+    pub fn to_json_without(&self, current: &SecretString, before: Option<&SecretString>) -> SecretString {
+        let (mut remaining, mut before) = (fields(Some(current)), fields(before));
         let is_written = |key: &str| self.is_ours(key) && !self.kept_keys().any(|kept| kept == key);
-        left.retain(|key, _| !is_written(key));
+        remaining.retain(|key, _| !is_written(key));
         before.retain(|key, _| is_written(key));
-        left.extend(before);
-        serde_json::to_string(&left).expect("what was read as JSON can be written").into()
+        remaining.extend(before);
+        serde_json::to_string(&remaining).expect("what was read as JSON can be written").into()
     }
 
-    /// The secrets in it by their keys.
+    /// The bundle's secrets by key.
     fn secrets(&self) -> impl Iterator<Item = (&str, &SecretString)> {
         self.login.material.iter().chain(self.named.iter())
     }
@@ -151,14 +178,14 @@ impl Bundle {
     /// Whether `json` is a bundle with the same user and secrets.
     #[must_use]
     pub fn same_login(&self, json: &SecretString) -> bool {
-        let form = fields(Some(json));
-        let has = |name: &str, text: &str| form.get(name).and_then(Value::as_str) == Some(text);
+        let stored = fields(Some(json));
+        let has = |name: &str, text: &str| stored.get(name).and_then(Value::as_str) == Some(text);
         has("username", &self.login.principal)
             && self.login.material.iter().all(|(name, secret)| has(name, secret.expose_secret()))
     }
 }
 
-/// The fields of a JSON object; `None` if it is something else.
+/// Parses a JSON object. Returns an empty map for anything else.
 pub fn fields(json: Option<&SecretString>) -> Map<String, Value> {
     json.and_then(|json| serde_json::from_str(json.expose_secret()).ok()).unwrap_or_default()
 }

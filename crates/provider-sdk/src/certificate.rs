@@ -7,7 +7,7 @@ use crate::{
     params::{Form, Param},
 };
 
-/// Secrets of a target whose server asks its clients for a certificate.
+/// The secrets of a target whose server requires a client certificate.
 pub const CLIENT_CERTIFICATE: Param = Param::optional(
     "client_certificate",
     Form::Text,
@@ -16,26 +16,26 @@ pub const CLIENT_CERTIFICATE: Param = Param::optional(
 pub const CLIENT_KEY: Param =
     Param::optional("client_key", Form::Text, "PEM private key of `client_certificate`");
 
-/// A certificate and its key, as PEM that has been read once.
+/// A certificate and its key, as PEM that has been validated.
 pub struct ClientCertificate<'a> {
     pub certificate: &'a str,
     pub key: &'a str,
 }
 
 impl<'a> ClientCertificate<'a> {
-    /// Reads the certificate from a target's secrets, if present. Fails if certificate or key is missing or not PEM, without
-    /// quoting them.
+    /// Reads the certificate from a target's secrets, if present. Fails if certificate or key is missing or not PEM,
+    /// without quoting them.
     pub fn of(access: &'a Material) -> Result<Option<Self>, Fault> {
         let [certificate, key] = [&CLIENT_CERTIFICATE, &CLIENT_KEY].map(|param| access.get(param.name));
         match (certificate.is_empty(), key.is_empty()) {
             (true, true) => return Ok(None),
             (false, false) => {}
-            (true, false) => return Err(lacking(&CLIENT_CERTIFICATE, "is missing beside `client_key`")),
-            (false, true) => return Err(lacking(&CLIENT_KEY, "is missing beside `client_certificate`")),
+            (true, false) => return Err(lacking(&CLIENT_CERTIFICATE, "is missing, but `client_key` is set")),
+            (false, true) => return Err(lacking(&CLIENT_KEY, "is missing, but `client_certificate` is set")),
         }
-        let own = Self { certificate, key };
-        own.chain_and_key()?;
-        Ok(Some(own))
+        let pair = Self { certificate, key };
+        pair.chain_and_key()?;
+        Ok(Some(pair))
     }
 
     pub(crate) fn chain_and_key(
@@ -49,8 +49,8 @@ impl<'a> ClientCertificate<'a> {
     }
 }
 
-fn lacking(param: &Param, what: &str) -> Fault {
-    Fault::permanent(format!("the secret `{}` {what}", param.name))
+fn lacking(param: &Param, problem: &str) -> Fault {
+    Fault::permanent(format!("the secret `{}` {problem}", param.name))
 }
 
 #[cfg(test)]
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_needs_its_key_and_neither_is_repeated() {
+    fn a_certificate_needs_its_key_and_errors_quote_neither() {
         assert!(ClientCertificate::of(&access(&[("password", "x")])).unwrap().is_none());
         for (given, expected) in [
             (&[("client_key", "k3y")][..], "`client_certificate` is missing"),

@@ -1,13 +1,13 @@
-//! Summarizes the clients of a login, those with the most sessions first.
+//! Summarizes the clients that use a login, ordered by their number of sessions.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::LoginActivity;
 
-/// Users that are named.
+/// Maximum number of clients that a summary lists by name.
 const SHOWN: usize = 5;
 
-/// How many sessions were seen of each application at each address.
+/// Session counts by application and address.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ClientCounts(BTreeMap<(String, String), u64>);
 
@@ -17,7 +17,7 @@ impl ClientCounts {
     }
 
     pub fn extend(&mut self, others: Self) {
-        others.0.into_iter().for_each(|(by, count)| *self.0.entry(by).or_default() += count);
+        others.0.into_iter().for_each(|(client, count)| *self.0.entry(client).or_default() += count);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -26,22 +26,22 @@ impl ClientCounts {
 }
 
 impl From<ClientCounts> for LoginActivity {
-    fn from(ClientCounts(users): ClientCounts) -> Self {
-        if users.is_empty() {
+    fn from(ClientCounts(clients): ClientCounts) -> Self {
+        if clients.is_empty() {
             return Self::Idle;
         }
-        let mut users: Vec<_> = users.into_iter().collect();
-        users.sort_by_key(|(_, count)| Reverse(*count));
-        let more = users.len().saturating_sub(SHOWN);
-        let words = users.into_iter().take(SHOWN).map(|((application, address), count)| {
+        let mut clients: Vec<_> = clients.into_iter().collect();
+        clients.sort_by_key(|(_, count)| Reverse(*count));
+        let more = clients.len().saturating_sub(SHOWN);
+        let summary = clients.into_iter().take(SHOWN).map(|((application, address), count)| {
             let sessions = if count == 1 { "session" } else { "sessions" };
             format!("{count} {sessions} of {application} from {address}")
         });
-        let mut words = words.collect::<Vec<_>>().join(", ");
+        let mut summary = summary.collect::<Vec<_>>().join(", ");
         if more > 0 {
-            words += &format!(" and {more} more");
+            summary += &format!(" and {more} more");
         }
-        Self::Active(words)
+        Self::Active(summary)
     }
 }
 
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_busiest_users_are_named_first_and_many_are_counted() {
+    fn the_busiest_clients_are_listed_first_and_the_rest_are_counted() {
         assert_eq!(LoginActivity::from(ClientCounts::default()), LoginActivity::Idle);
         let mut users = ClientCounts::default();
         for application in ["cron", "shop", "shop"] {
@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(LoginActivity::from(users), LoginActivity::Active(two.into()));
         let mut many = ClientCounts::default();
         (0..9).for_each(|at| many.add(&at.to_string(), "::1"));
-        let LoginActivity::Active(said) = many.into() else { panic!("nobody is seen") };
-        assert!(said.ends_with(" and 4 more"), "{said}");
+        let LoginActivity::Active(summary) = many.into() else { panic!("expected activity") };
+        assert!(summary.ends_with(" and 4 more"), "{summary}");
     }
 }

@@ -1,9 +1,11 @@
 //! Failures at a target or a store, and whether the call may have taken effect.
 
+use std::fmt::Display;
+
 use model::process::attempt::FailureClass;
 use serde::{Deserialize, Serialize};
 
-/// A failed call. Users read the message, so it holds no secret and no statement.
+/// A failed call to a target or store. Users read the message, so it must not contain secrets or statements.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct Fault {
@@ -13,51 +15,51 @@ pub struct Fault {
     pub effect: Effect,
 }
 
-/// Whether a verb that failed may have taken effect.
+/// Whether a failed operation may have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
-    /// It did not.
+    /// The operation changed nothing.
     None,
-    /// Nobody knows: the reply was lost.
+    /// The operation may have taken effect, for example because the response was lost.
     Unknown,
 }
 
 impl Fault {
-    pub fn new(class: FailureClass, message: impl Into<String>) -> Self {
-        Self { class, message: message.into(), effect: Effect::None }
+    pub fn new(class: FailureClass, message: impl Display) -> Self {
+        Self { class, message: message.to_string(), effect: Effect::None }
     }
 
-    /// Worth another try.
-    pub fn retryable(message: impl Into<String>) -> Self {
+    /// A transient failure.
+    pub fn retryable(message: impl Display) -> Self {
         Self::new(FailureClass::Retryable, message)
     }
 
-    /// The target or store understood and will not do it.
-    pub fn rejected(message: impl Into<String>) -> Self {
+    /// The target or store understood the request and rejected it.
+    pub fn rejected(message: impl Display) -> Self {
         Self::new(FailureClass::RejectedByTarget, message)
     }
 
-    /// The administrative access was refused.
-    pub fn wrong_credential(message: impl Into<String>) -> Self {
+    /// The administrative credentials were rejected.
+    pub fn wrong_credential(message: impl Display) -> Self {
         Self::new(FailureClass::WrongCredential, message)
     }
 
-    /// It could not be reached, and nothing was asked of it.
-    pub fn unreachable(message: impl Into<String>) -> Self {
+    /// The target or store could not be reached, so no request was sent.
+    pub fn unreachable(message: impl Display) -> Self {
         Self::new(FailureClass::Unreachable, message)
     }
 
-    /// No further try can succeed.
-    pub fn permanent(message: impl Into<String>) -> Self {
+    /// Retrying cannot help.
+    pub fn permanent(message: impl Display) -> Self {
         Self::new(FailureClass::Permanent, message)
     }
 
-    /// The reply was lost: it may have taken effect.
-    pub fn lost(message: impl Into<String>) -> Self {
-        Self { class: FailureClass::Unreachable, message: message.into(), effect: Effect::Unknown }
+    /// The response was lost, so the operation may have taken effect.
+    pub fn lost(message: impl Display) -> Self {
+        Self { class: FailureClass::Unreachable, message: message.to_string(), effect: Effect::Unknown }
     }
 
-    /// What went wrong, for a text that names the place already.
+    /// Returns the message without its `place: ` prefix, for a text that already names the place.
     #[must_use]
     pub fn without(&self, place: &str) -> &str {
         without_place(&self.message, place)
@@ -77,16 +79,16 @@ impl Fault {
         self
     }
 
-    /// Adds the location to the message.
+    /// Prefixes the message with `context: `.
     #[must_use]
-    pub fn within(mut self, place: &str) -> Self {
-        self.message = format!("{place}: {}", self.message);
+    pub fn within(mut self, context: &str) -> Self {
+        self.message = format!("{context}: {}", self.message);
         self
     }
 }
 
-/// Strips the place's name from a message.
+/// Strips the `place: ` prefix from a message.
 #[must_use]
-pub fn without_place<'a>(said: &'a str, place: &str) -> &'a str {
-    said.strip_prefix(place).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(said)
+pub fn without_place<'a>(message: &'a str, place: &str) -> &'a str {
+    message.strip_prefix(place).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(message)
 }

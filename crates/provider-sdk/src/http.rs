@@ -1,6 +1,6 @@
-//! The HTTP client for targets, stores and webhooks. It follows no redirects, uses no undeclared proxy, limits response size
-//! and keeps URLs out of errors, since they may carry secrets. A guarded client, for untrusted URLs, only reaches public
-//! addresses.
+//! The HTTP client for targets, stores and webhooks. It follows no redirects, uses no undeclared proxy, limits response
+//! size and keeps URLs out of errors, since they may carry secrets. A guarded client, for untrusted URLs, only reaches
+//! public addresses.
 
 pub mod guard;
 mod proxied;
@@ -13,7 +13,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use guard::Reach;
+use guard::{NonPublicAddressError, Reach};
 use proxied::Proxied;
 use proxy::Proxy;
 use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, header::HeaderMap, redirect::Policy};
@@ -30,20 +30,20 @@ use crate::{
     tls::{client_config, client_config_as, trusted},
 };
 
-/// Longest answer that is read, in bytes.
+/// Maximum response size, in bytes.
 const LONGEST_ANSWER: usize = 4 << 20;
 /// Response limit for untrusted URLs, in bytes.
 const LONGEST_FOREIGN_ANSWER: usize = 64 << 10;
 /// Idle timeout of tunnels, and of connections to untrusted URLs.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// Longest part of an answer that is shown.
+/// Maximum number of characters of a response that a message quotes.
 const SHOWN: usize = 200;
-/// Follows the error about a certificate from an unknown CA.
+/// Appended to the error about a certificate from an unknown CA.
 pub(crate) const PRIVATE_CA_ADVICE: &str =
     "; trust its private CA with `ca_file` (or a target's `ca_cert`), on a node under `[outbound]`";
 const USER_AGENT: &str = concat!("revolve/", env!("CARGO_PKG_VERSION"));
 
-/// One client for one target or store, or a guarded one for many addresses.
+/// An HTTP client for one target or store, or a guarded client for untrusted URLs.
 #[derive(Clone, Debug)]
 pub struct Http {
     client: Client,
@@ -65,7 +65,7 @@ pub struct Reply {
     pub body: Zeroizing<Vec<u8>>,
 }
 
-/// A response as it came.
+/// A response with all its headers.
 pub struct Answer {
     pub status: StatusCode,
     pub headers: HeaderMap,
@@ -74,60 +74,60 @@ pub struct Answer {
 }
 
 impl Http {
-    /// A client that trusts the authorities of `ca_file`, or else the system's and the node's, and gives up after `within`.
-    pub fn new(ca_file: Option<&Path>, within: Duration) -> Result<Self, Fault> {
-        Self::over(client_config(ca_file)?, within)
+    /// Creates a client that trusts the CAs in `ca_file`, or else the system's and the node's.
+    pub fn new(ca_file: Option<&Path>, time_limit: Duration) -> Result<Self, Fault> {
+        Self::over(client_config(ca_file)?, time_limit)
     }
 
     /// Like `new`, with a client certificate and its key in PEM.
     pub fn with_certificate(
         ca_file: Option<&Path>,
-        own: Option<(&str, &str)>,
-        within: Duration,
+        identity: Option<(&str, &str)>,
+        time_limit: Duration,
     ) -> Result<Self, Fault> {
-        let Some((certificate, key)) = own else { return Self::new(ca_file, within) };
-        let unread = |_| Fault::permanent("the client certificate or its key is no PEM");
+        let Some((certificate, key)) = identity else { return Self::new(ca_file, time_limit) };
+        let invalid_pem = |_| Fault::permanent("the client certificate or its key is not valid PEM");
         let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>();
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(unread)?;
-        Self::over(client_config_as(trusted(ca_file)?, Some((chain.map_err(unread)?, key)))?, within)
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(invalid_pem)?;
+        Self::over(client_config_as(trusted(ca_file)?, Some((chain.map_err(invalid_pem)?, key)))?, time_limit)
     }
 
-    pub fn over(config: ClientConfig, within: Duration) -> Result<Self, Fault> {
-        Self::build(config, within, None)
+    pub fn over(config: ClientConfig, time_limit: Duration) -> Result<Self, Fault> {
+        Self::build(config, time_limit, None)
     }
 
-    /// A client that only connects within `reach`, and truncates responses. It connects to the very address it checked,
-    /// whatever DNS says later.
-    pub fn guarded(reach: Reach, within: Duration) -> Result<Self, Fault> {
-        Self::build(client_config(None)?, within, Some(Arc::new(reach)))
+    /// Creates a client that truncates responses and only connects to addresses that `reach` allows. It connects to
+    /// the exact address that it checked, even if DNS changes later.
+    pub fn guarded(reach: Reach, time_limit: Duration) -> Result<Self, Fault> {
+        Self::build(client_config(None)?, time_limit, Some(Arc::new(reach)))
     }
 
-    /// Like `guarded`, for a server that `config` recognises.
-    pub fn guarded_over(config: ClientConfig, reach: Reach, within: Duration) -> Result<Self, Fault> {
-        Self::build(config, within, Some(Arc::new(reach)))
+    /// Like `guarded`, with a custom TLS configuration.
+    pub fn guarded_over(config: ClientConfig, reach: Reach, time_limit: Duration) -> Result<Self, Fault> {
+        Self::build(config, time_limit, Some(Arc::new(reach)))
     }
 
-    fn build(config: ClientConfig, within: Duration, reach: Option<Arc<Reach>>) -> Result<Self, Fault> {
+    fn build(config: ClientConfig, time_limit: Duration, reach: Option<Arc<Reach>>) -> Result<Self, Fault> {
         let mut builder = Client::builder()
             .tls_backend_preconfigured(config.clone())
             .redirect(Policy::none())
             .no_proxy()
-            .connect_timeout(within)
-            .timeout(within)
+            .connect_timeout(time_limit)
+            .timeout(time_limit)
             .user_agent(USER_AGENT);
         if let Some(reach) = &reach {
             builder =
                 builder.dns_resolver(Arc::clone(reach)).pool_max_idle_per_host(1).pool_idle_timeout(KEPT_FOR);
         }
         let client = builder.build().map_err(|error| Fault::permanent(chain(&error)))?;
-        let http = Self { client, reach, proxied: None, tls: Arc::new(config), within };
+        let http = Self { client, reach, proxied: None, tls: Arc::new(config), within: time_limit };
         Ok(match Outbound::installed().proxy.clone() {
             Some(proxy) => http.through(proxy),
             None => http,
         })
     }
 
-    /// Sends `https` through this proxy, instead of the node's.
+    /// Sends `https` requests through this proxy instead of the node's.
     #[must_use]
     pub fn through(self, proxy: impl Into<Arc<Proxy>>) -> Self {
         let proxied = Proxied::new(proxy.into(), Arc::clone(&self.tls), self.reach.clone(), self.within);
@@ -138,8 +138,8 @@ impl Http {
         self.client.request(method, url)
     }
 
-    /// Sends a request and returns the response, whatever its status. A failure has no effect before sending and an unknown
-    /// effect afterwards. An oversized response is an error, except that a guarded client truncates it.
+    /// Sends a request and returns the response, whatever its status. A failure has no effect before sending and an
+    /// unknown effect afterwards. An oversized response is an error, except that a guarded client truncates it.
     pub async fn send(&self, request: RequestBuilder) -> Result<Reply, Fault> {
         let Answer { status, headers, body, .. } = self.exchange(request).await?;
         let header = |name: &str| headers.get(name)?.to_str().ok();
@@ -157,38 +157,38 @@ impl Http {
             // An IP literal bypasses the resolver.
             reach.check_host(request.url().host_str().unwrap_or_default()).map_err(Fault::rejected)?;
         }
-        let longest = if self.reach.is_some() { LONGEST_FOREIGN_ANSWER } else { LONGEST_ANSWER };
-        let answer = match self.proxied.as_ref().filter(|proxied| proxied.carries(request.url())) {
-            Some(proxied) => Box::pin(proxied.exchange(request, longest)).await?,
+        let max_bytes = if self.reach.is_some() { LONGEST_FOREIGN_ANSWER } else { LONGEST_ANSWER };
+        let received = match self.proxied.as_ref().filter(|proxied| proxied.carries(request.url())) {
+            Some(proxied) => Box::pin(proxied.exchange(request, max_bytes)).await?,
             None => {
                 let response = self.client.execute(request).await.map_err(|error| {
                     let unsent = error.is_connect() || error.is_builder();
-                    let why = chain(&error);
-                    if unsent { Fault::unreachable(why) } else { Fault::lost(why) }
+                    let message = chain(&error);
+                    if unsent { Fault::unreachable(message) } else { Fault::lost(message) }
                 })?;
-                read(response, longest).await?
+                read(response, max_bytes).await?
             }
         };
-        if !answer.is_whole && self.reach.is_none() {
-            return Err(Fault::lost(format!("the answer is longer than {} MiB", LONGEST_ANSWER >> 20)));
+        if !received.is_whole && self.reach.is_none() {
+            return Err(Fault::lost(format!("the response is larger than {} MiB", LONGEST_ANSWER >> 20)));
         }
-        Ok(answer)
+        Ok(received)
     }
 }
 
-/// A number of seconds, or those until a date.
+/// Parses `Retry-After`, which is a number of seconds or a date, into seconds from now.
 fn seconds(text: &str) -> Option<u64> {
     let until = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
     text.parse().ok().or_else(|| until().map(|span| span.as_secs()))
 }
 
-/// Reads at most the first `longest` bytes of the body.
-async fn read(mut response: Response, longest: usize) -> Result<Answer, Fault> {
+/// Reads the response, keeping at most `max_bytes` of the body.
+async fn read(mut response: Response, max_bytes: usize) -> Result<Answer, Fault> {
     let (mut body, mut is_whole) = (Zeroizing::new(Vec::new()), true);
     while is_whole && let Some(part) = response.chunk().await.map_err(|error| Fault::lost(chain(&error)))? {
-        let room = longest - body.len();
-        body.extend_from_slice(&part[..part.len().min(room)]);
-        is_whole = part.len() <= room;
+        let remaining = max_bytes - body.len();
+        body.extend_from_slice(&part[..part.len().min(remaining)]);
+        is_whole = part.len() <= remaining;
     }
     Ok(Answer { status: response.status(), headers: std::mem::take(response.headers_mut()), body, is_whole })
 }
@@ -205,31 +205,52 @@ impl Reply {
     /// The body as JSON. Errors never quote the content.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Fault> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            let place = format!("line {}, column {}", error.line(), error.column());
-            let (status, form) = (self.status.as_u16(), &self.content_type);
-            Fault::retryable(format!("the answer (HTTP {status}, {form}) is not the expected JSON: {place}"))
+            let position = format!("line {}, column {}", error.line(), error.column());
+            let (status, content_type) = (self.status.as_u16(), &self.content_type);
+            Fault::retryable(format!(
+                "the response (HTTP {status}, {content_type}) is not the expected JSON: {position}"
+            ))
         })
     }
 
-    /// Classifies an error status. Users read `why`, so it must hold no secret.
+    /// Classifies an error status. Users read `detail`, so it must not contain a secret.
     #[must_use]
-    pub fn fault(&self, why: &str) -> Fault {
-        let why = format!("HTTP {}: {}", self.status.as_u16(), shortened(why));
+    pub fn fault(&self, detail: &str) -> Fault {
+        let message = format!("HTTP {}: {}", self.status.as_u16(), shortened(detail));
         match self.status.as_u16() {
-            401 => Fault::wrong_credential(why),
-            408 | 409 | 423 | 425 | 429 => Fault::retryable(why),
-            500..=599 => Fault { effect: crate::Effect::Unknown, ..Fault::retryable(why) },
-            _ => Fault::rejected(why),
+            401 => Fault::wrong_credential(message),
+            408 | 409 | 423 | 425 | 429 => Fault::retryable(message),
+            500..=599 => Fault { effect: crate::Effect::Unknown, ..Fault::retryable(message) },
+            _ => Fault::rejected(message),
         }
     }
 }
 
+/// Why a URL is not allowed. The messages never quote the URL, which may contain a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UrlError {
+    #[error("it is not a URL such as `https://host`")]
+    NoScheme,
+    #[error("it is not a URL: {reason}")]
+    Malformed { reason: String },
+    #[error("it contains credentials: give them under `access`, where they are kept sealed")]
+    EmbeddedCredentials,
+    #[error("it has no host")]
+    NoHost,
+    #[error("`http` is only allowed for a loopback host: secrets would travel in the clear")]
+    Plaintext,
+    #[error("it is neither `https` nor `http`")]
+    UnsupportedScheme,
+    #[error(transparent)]
+    NonPublicAddress(#[from] NonPublicAddressError),
+}
+
 /// Rejects a URL that is unsafe for secrets: plain HTTP beyond loopback, or embedded credentials.
-pub fn check_url(url: &str) -> Result<(), String> {
-    let (scheme, rest) = url.split_once("://").ok_or("it is not a URL such as `https://host`")?;
+pub fn check_url(url: &str) -> Result<(), UrlError> {
+    let (scheme, rest) = url.split_once("://").ok_or(UrlError::NoScheme)?;
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     if authority.contains('@') {
-        return Err("it carries a user: access is given apart from parameters and kept sealed".into());
+        return Err(UrlError::EmbeddedCredentials);
     }
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
@@ -237,11 +258,11 @@ pub fn check_url(url: &str) -> Result<(), String> {
     };
     let loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     match scheme {
-        _ if host.is_empty() => Err("it names no host".into()),
+        _ if host.is_empty() => Err(UrlError::NoHost),
         "https" => Ok(()),
         "http" if loopback => Ok(()),
-        "http" => Err("`http` is for a loopback host alone: secrets would travel in the clear".into()),
-        _ => Err("it is neither `https` nor `http`".into()),
+        "http" => Err(UrlError::Plaintext),
+        _ => Err(UrlError::UnsupportedScheme),
     }
 }
 
@@ -258,24 +279,25 @@ pub fn shortened(text: &str) -> String {
     }
 }
 
-/// The error and what caused it, without the address.
+/// Formats the error and its causes, without the URL.
 fn chain(error: &reqwest::Error) -> String {
-    let what = match error {
-        _ if error.is_timeout() => "no answer in time",
-        _ if error.is_connect() => "no connection",
-        _ if error.is_builder() => "the request cannot be made",
-        _ => "the connection was lost before the answer",
+    let summary = match error {
+        _ if error.is_timeout() => "the request timed out",
+        _ if error.is_connect() => "failed to connect",
+        _ if error.is_builder() => "failed to build the request",
+        _ => "the connection was lost before the response",
     };
-    with_causes(what, error)
+    with_causes(summary, error)
 }
 
-fn with_causes(what: &str, error: &dyn std::error::Error) -> String {
-    let mut texts = vec![what.to_owned()];
+fn with_causes(summary: &str, error: &dyn std::error::Error) -> String {
+    let mut texts = vec![summary.to_owned()];
     let mut source = error.source();
     while let Some(cause) = source {
         if let Some(rustls::Error::InvalidMessage(_)) = cause.downcast_ref() {
             texts.push(
-                "the server does not speak TLS there: try another port, or `http` on this machine".into(),
+                "the server does not speak TLS on this port: try another port, or `http` for a loopback host"
+                    .into(),
             );
             break;
         }
@@ -296,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_this_machine_is_spoken_to_in_the_clear() {
+    fn plain_http_is_only_allowed_for_loopback_hosts() {
         for good in
             ["https://sm.example.com", "http://127.0.0.1:5000", "http://localhost", "http://[::1]:5000/"]
         {

@@ -1,9 +1,9 @@
-//! What a provider implements, and the helpers that providers share. A provider crate depends on this crate and on the types of
-//! `model`, and on nothing else of Revolve.
+//! The traits that a provider implements, and the helpers that providers share. A provider crate depends only on this
+//! crate and on the types of `model`.
 //!
-//! There are three extension points. A [`target::TargetKind`] describes a system whose logins Revolve rotates, and builds a [`Provider`]
-//! for it. A [`store::StoreKind`] describes a place where applications read secrets. A [`notify::NotifierKind`] sends notifications.
-//! The [`Registry`] lists the kinds that a binary has.
+//! There are three extension points. A [`target::TargetKind`] describes a system whose logins Revolve rotates, and
+//! builds a [`Provider`] for it. A [`store::StoreKind`] describes a system from which applications read secrets. A
+//! [`notify::NotifierKind`] sends notifications. The [`Registry`] lists the kinds that a binary was built with.
 
 pub mod bundle;
 pub mod certificate;

@@ -1,6 +1,7 @@
 //! Host, port and TLS parameters that the kinds of targets share.
 
 use std::{
+    io,
     net::{IpAddr, Ipv6Addr},
     time::Duration,
 };
@@ -36,7 +37,7 @@ pub const MANAGE_SECOND_USER: Param = Param::default(
     "whether Revolve creates and repairs the second of two alternating users, as a copy of the first",
 );
 pub const MANAGE_SECOND_USER_HINT: &str = "with the target parameter `manage_second_user: true`, Revolve creates and repairs the second user itself";
-/// The access of a kind that one user administers.
+/// The secret of a kind that is administered with a user name and password.
 pub const PASSWORD: Param = Param::required("password", Form::Text, "password of the administrative user");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +56,7 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-/// What the shared parameters say. A kind lists those that it has in its description.
+/// The values of the shared parameters. Each kind lists the ones that it supports in its description.
 #[derive(Clone, Debug)]
 pub struct Network {
     /// `host` and `port`, then `endpoints`.
@@ -94,7 +95,7 @@ impl Network {
         address(engine, &self.consumer, database)
     }
 
-    /// Where consumers connect, where that is none of the servers.
+    /// Returns the consumers' endpoint if it is not one of the servers.
     #[must_use]
     pub fn consumers_elsewhere(&self) -> Option<&Endpoint> {
         Some(&self.consumer).filter(|consumer| !self.servers.contains(consumer))
@@ -121,17 +122,26 @@ fn address(engine: &str, endpoint: &Endpoint, database: Option<&str>) -> Address
     }
 }
 
+/// A TCP connection could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum ReachError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("no response within {} ms", .0.as_millis())]
+    Timeout(Duration),
+}
+
 /// Checks that the endpoint accepts connections.
-pub async fn reach(server: &Endpoint, within: Duration) -> Result<(), String> {
-    match timeout(within, TcpStream::connect((server.host.as_str(), server.port))).await {
-        Ok(reached) => reached.map(drop).map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer within {} ms", within.as_millis())),
+pub async fn reach(server: &Endpoint, time_limit: Duration) -> Result<(), ReachError> {
+    match timeout(time_limit, TcpStream::connect((server.host.as_str(), server.port))).await {
+        Ok(connected) => connected.map(drop).map_err(ReachError::Io),
+        Err(_) => Err(ReachError::Timeout(time_limit)),
     }
 }
 
 pub fn check_host(name: &'static str, host: &str) -> Result<(), ParamError> {
     if host.starts_with('/') {
-        return Err(ParamError::invalid(name, "a socket in the file system proves no password: use TCP"));
+        return Err(ParamError::invalid(name, "a password cannot be verified over a Unix socket: use TCP"));
     }
     if host.contains([',', ' ', '@']) {
         return Err(ParamError::invalid(name, "it must be one host name or address"));
@@ -147,20 +157,20 @@ pub fn check_host(name: &'static str, host: &str) -> Result<(), ParamError> {
 
 /// Parses comma-separated `host` or `host:port`. An IPv6 address with a port needs brackets.
 pub fn endpoints(name: &'static str, text: Option<&str>, port: u16) -> Result<Vec<Endpoint>, ParamError> {
-    let read = |one: &str| {
-        let one = one.trim();
-        let (host, given) = match one.rsplit_once(':') {
-            Some((host, given)) if !host.contains(':') || host.ends_with(']') => (host, Some(given)),
-            Some(_) | None => (one, None),
+    let read = |entry: &str| {
+        let entry = entry.trim();
+        let (host, port_text) = match entry.rsplit_once(':') {
+            Some((host, port_text)) if !host.contains(':') || host.ends_with(']') => (host, Some(port_text)),
+            Some(_) | None => (entry, None),
         };
-        let port = given.map_or(Some(port), |given| given.parse().ok().filter(|port| *port > 0));
+        let port = port_text.map_or(Some(port), |port_text| port_text.parse().ok().filter(|port| *port > 0));
         let host = host.trim_start_matches('[').trim_end_matches(']');
         match port {
             Some(port) if !host.is_empty() => {
                 check_host(name, host)?;
                 Ok(Endpoint { host: host.to_owned(), port })
             }
-            _ => Err(ParamError::invalid(name, format!("`{one}` is not a host, or `host:port`"))),
+            _ => Err(ParamError::invalid(name, format!("`{entry}` is not a host, or `host:port`"))),
         }
     };
     text.map(|text| text.split(',').map(read).collect()).unwrap_or_else(|| Ok(Vec::new()))
@@ -197,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_and_the_address_for_consumers_are_told_apart() {
+    fn servers_and_the_consumer_address_are_parsed_separately() {
         let all =
             read(&[("host", "a"), ("endpoints", "b, c:7,[::1]:8,::2"), ("consumer_host", "p")]).unwrap();
         let named: Vec<String> = all.servers.iter().map(ToString::to_string).collect();

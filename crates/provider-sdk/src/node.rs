@@ -4,28 +4,28 @@ use std::path::{Path, PathBuf};
 
 use crate::Fault;
 
-/// What a node's own configuration allows its targets and stores.
+/// The restrictions that a node's configuration puts on its targets and stores.
 #[derive(Clone, Debug, Default)]
 pub struct NodeSettings {
-    /// The folder of the programs that kind `exec` may run; `None` if it is not set.
+    /// The directory of the programs that the `exec` kinds may run, if one is configured.
     pub exec_folder: Option<PathBuf>,
-    /// The files, or folders of files, that stores may log in with; any where it is not set.
+    /// The files or directories from which stores may read credentials. `None` allows any file.
     pub store_files: Option<Vec<PathBuf>>,
 }
 
 impl NodeSettings {
-    /// Whether a store may log in with the file.
+    /// Checks that a store may read credentials from the file.
     pub fn check_store_file(&self, file: &Path) -> Result<(), Fault> {
         let Some(allowed) = &self.store_files else { return Ok(()) };
-        // A symlink or `..` may escape the folder. The reader reports a missing file.
-        let Ok(place) = file.canonicalize() else { return Ok(()) };
-        let is_allowed = |it: &PathBuf| it.canonicalize().is_ok_and(|it| place.starts_with(it));
+        // A symlink or `..` may escape the directory. A missing file is reported when it is read.
+        let Ok(resolved) = file.canonicalize() else { return Ok(()) };
+        let is_allowed = |it: &PathBuf| it.canonicalize().is_ok_and(|it| resolved.starts_with(it));
         if allowed.iter().any(is_allowed) {
             return Ok(());
         }
         let file = file.display();
         Err(Fault::permanent(format!(
-            "this node lets no store read `{file}`: `store_files` of its configuration says which"
+            "stores are not allowed to read `{file}` on this node: add it to `store_files` in the node's configuration"
         )))
     }
 }
@@ -37,16 +37,19 @@ mod tests {
     #[test]
     fn stores_log_in_with_the_files_that_a_node_allows() {
         let folder = tempfile::tempdir().unwrap();
-        let place = |name: &str| folder.path().join(name);
-        std::fs::create_dir(place("tokens")).unwrap();
+        let path = |name: &str| folder.path().join(name);
+        std::fs::create_dir(path("tokens")).unwrap();
         for file in ["tokens/a", "root.key"] {
-            std::fs::write(place(file), "x").unwrap();
+            std::fs::write(path(file), "x").unwrap();
         }
-        std::os::unix::fs::symlink(place("root.key"), place("tokens/b")).unwrap();
-        let allowed = |node: &NodeSettings, file: &str| node.check_store_file(&place(file)).is_ok();
+        std::os::unix::fs::symlink(path("root.key"), path("tokens/b")).unwrap();
+        let allowed = |node: &NodeSettings, file: &str| node.check_store_file(&path(file)).is_ok();
         assert!(allowed(&NodeSettings::default(), "root.key"));
-        let node = NodeSettings { store_files: Some(vec![place("tokens")]), ..NodeSettings::default() };
+        let node = NodeSettings { store_files: Some(vec![path("tokens")]), ..NodeSettings::default() };
         assert!(allowed(&node, "tokens/a") && !allowed(&node, "root.key"));
-        assert!(!allowed(&node, "tokens/../root.key") && !allowed(&node, "tokens/b"), "nor by a detour");
+        assert!(
+            !allowed(&node, "tokens/../root.key") && !allowed(&node, "tokens/b"),
+            "neither by `..` nor by a symlink"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Sends notifications by mail, chat, pager or webhook. A message may arrive twice. Text from users is never interpreted as
-//! markup.
+//! Sends notifications by mail, chat, pager or webhook. A message may arrive twice. Text from users is never
+//! interpreted as markup.
 
 mod message;
 pub mod text;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 pub use self::message::{Message, Note, Sender};
 use crate::{
     Fault, Material,
-    params::{Description, Need, ParamError},
+    params::{AccessError, Description, Need, ParamError},
     registry,
     secret::hide,
 };
@@ -20,15 +20,15 @@ use crate::{
 /// The parameters of a notification, by name.
 pub type Params = BTreeMap<String, String>;
 
-/// One sort of notification, such as Slack.
+/// A kind of notification, such as Slack.
 #[async_trait]
 pub trait NotifierKind: Send + Sync {
     fn description(&self) -> &'static Description;
 
     fn check(&self, params: &Params) -> Result<(), ParamError>;
 
-    /// Checks the form of the secrets. Errors never quote the content.
-    fn check_access(&self, _access: &Material) -> Result<(), String> {
+    /// Validates the format of the secrets. Errors never quote them.
+    fn check_access(&self, _access: &Material) -> Result<(), AccessError> {
         Ok(())
     }
 
@@ -37,13 +37,13 @@ pub trait NotifierKind: Send + Sync {
         false
     }
 
-    /// How many of the first notes go into one message, at least one. The others need another message.
+    /// Returns how many of the leading notes fit into one message, at least one. The rest need another message.
     fn takes(&self, message: &Message) -> usize {
         message.notes.len()
     }
 
-    /// Returns the server's response. The message may have arrived despite an error. [`Fault::rejected`] says that another
-    /// message might be accepted.
+    /// Returns the server's response. The message may have arrived despite an error. [`Fault::rejected`] means that a
+    /// message with different content might be accepted.
     async fn send(&self, params: &Params, access: &Material, message: &Message) -> Result<String, Fault>;
 }
 
@@ -57,33 +57,32 @@ pub fn kind(name: &str) -> Result<&'static dyn NotifierKind, ParamError> {
     registry::find_by_name(&kinds(), name, NotifierKind::description)
 }
 
-/// Checks the secrets of a declaration: all that the kind needs, and none that it does not know. Errors never quote the
-/// content.
-pub fn check_access(kind: &dyn NotifierKind, access: &Material) -> Result<(), String> {
+/// Checks that a declaration has all the secrets that the kind requires, and no unknown ones. Errors never quote them.
+pub fn check_access(kind: &dyn NotifierKind, access: &Material) -> Result<(), AccessError> {
     let description = kind.description();
     let names = access.iter().map(|(name, _)| name);
-    description.check_access(names).map_err(|error| error.to_string())?;
+    description.check_access(names)?;
     let is_missing = |name: &str| access.get(name).trim().is_empty();
     let missing = description.access.iter().find(|it| it.need == Need::Required && is_missing(it.name));
     match missing {
-        Some(missing) => Err(format!("`{}` is missing: {}", missing.name, missing.help)),
+        Some(missing) => Err(AccessError::Missing { name: missing.name, help: missing.help }),
         None => kind.check_access(access),
     }
 }
 
-/// Sends a message under a timeout and returns the server's response, with secrets redacted. The message may have arrived
-/// despite an error.
+/// Sends a message under a timeout and returns the server's response, with secrets redacted. The message may have
+/// arrived despite an error.
 pub async fn send(
     kind: &dyn NotifierKind,
     params: &Params,
     access: &Material,
     message: &Message,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<String, Fault> {
-    let sent = timeout(within, kind.send(params, access, message)).await;
-    let sent = sent.unwrap_or_else(|_| Err(Fault::lost(format!("no answer within {within:?}"))));
+    let sent = timeout(time_limit, kind.send(params, access, message)).await;
+    let sent = sent.unwrap_or_else(|_| Err(Fault::lost(format!("no response within {time_limit:?}"))));
     match sent {
-        Ok(answer) => Ok(hide(&answer, [access])),
+        Ok(response) => Ok(hide(&response, [access])),
         Err(fault) => Err(Fault { message: hide(&fault.message, [access]), ..fault }),
     }
 }

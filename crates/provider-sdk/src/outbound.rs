@@ -1,4 +1,4 @@
-//! How this process reaches other systems: its proxy and its private authorities. A node sets them once, when it starts.
+//! Settings for this process's outbound connections: the proxy and private CAs. A node sets them once, at startup.
 
 use std::{
     path::PathBuf,
@@ -12,14 +12,14 @@ static INSTALLED: LazyLock<RwLock<Arc<Outbound>>> = LazyLock::new(RwLock::defaul
 #[derive(Debug, Default)]
 pub struct Outbound {
     pub proxy: Option<Arc<Proxy>>,
-    /// Authorities that are trusted beside the system's.
+    /// CA certificates that are trusted in addition to the system's.
     pub ca_file: Option<PathBuf>,
-    /// Where people reach the dashboard, for links in notifications.
+    /// The dashboard's URL, for links in notifications.
     pub dashboard_url: Option<String>,
 }
 
 impl Outbound {
-    /// Checks that its files can be used.
+    /// Checks that the CA file and the proxy's password file can be used.
     pub fn check(&self) -> Result<(), Fault> {
         if let Some(file) = &self.ca_file {
             trusted(Some(file))?;
@@ -27,7 +27,7 @@ impl Outbound {
         self.proxy.as_ref().map_or(Ok(()), |proxy| proxy.check())
     }
 
-    /// Applies to every client that is made from now on.
+    /// Applies the settings to every client that is created from now on.
     pub fn install(self) {
         *INSTALLED.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(self);
     }

@@ -1,11 +1,13 @@
-//! Parameters of targets and stores. Each kind describes their types, defaults and help. Validation, `explain`, completion
-//! and the reference page derive from that.
+//! Parameters of targets and stores. Each kind describes the types, defaults and help texts of its parameters.
+//! Validation, `explain`, shell completion and the reference page are derived from that description.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 
-/// Parts of names under which people put secrets.
+use crate::http::UrlError;
+
+/// Substrings that suggest that a parameter holds a secret.
 const SECRETIVE: [&str; 13] = [
     "password",
     "passwd",
@@ -22,17 +24,17 @@ const SECRETIVE: [&str; 13] = [
     "bearer",
 ];
 
-/// A kind of target or store, for display and for checks.
+/// Describes a kind of target, store or notifier, for display and validation.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Description {
     pub name: &'static str,
-    /// What it is, in a line.
+    /// A one-line summary.
     pub about: &'static str,
     pub params: &'static [Param],
     /// The secrets that Revolve authenticates with.
     pub access: &'static [Param],
-    /// Whether it accepts undescribed parameters and secrets and passes them on.
+    /// Whether the kind accepts parameters and secrets that are not listed here, and passes them on.
     #[serde(rename = "takesOthers")]
     pub is_open: bool,
 }
@@ -43,7 +45,7 @@ pub struct Param {
     pub form: Form,
     pub need: Need,
     pub help: &'static str,
-    /// Whether changing it cannot redirect a secret. False by default.
+    /// True if changing the parameter cannot send a secret to another destination. False by default.
     pub is_harmless: bool,
 }
 
@@ -51,11 +53,12 @@ pub struct Param {
 pub enum Form {
     Text,
     Port,
+    /// A number from 1 to this maximum.
     Count(usize),
     /// Such as `5s`, from 1 ms to 10 minutes.
     Duration,
     OneOf(&'static [&'static str]),
-    /// A file on each node.
+    /// The path of a file that exists on each node.
     File,
 }
 
@@ -86,9 +89,9 @@ impl fmt::Display for Form {
         match self {
             Self::Text => f.write_str("text"),
             Self::Port => f.write_str("port"),
-            Self::Count(most) => write!(f, "1 to {most}"),
+            Self::Count(max) => write!(f, "1 to {max}"),
             Self::Duration => f.write_str("duration"),
-            Self::OneOf(words) => f.write_str(&words.join(", ")),
+            Self::OneOf(choices) => f.write_str(&choices.join(", ")),
             Self::File => f.write_str("file"),
         }
     }
@@ -124,31 +127,50 @@ pub enum ParamError {
     UnknownKind { given: String, known: String },
     #[error("unknown parameter `{name}`: use {known}")]
     Unknown { name: String, known: String },
-    #[error("there is no secret `{name}`: use {known}")]
+    #[error("unknown secret `{name}`: use {known}")]
     UnknownSecret { name: String, known: String },
-    /// Parameters are readable to everyone who may see the declaration.
+    /// Secrets are rejected because everyone who may view a declaration can read its parameters.
     #[error("parameter `{0}` looks like a secret: give it under `access`, where it is kept sealed")]
     Secret(String),
     #[error("parameter `{0}` is missing")]
     Missing(&'static str),
-    #[error("parameter `{name}` is refused: {reason}")]
+    #[error("parameter `{name}` is invalid: {reason}")]
     Invalid { name: &'static str, reason: String },
 }
 
 impl ParamError {
-    pub fn invalid(name: &'static str, reason: impl Into<String>) -> Self {
-        Self::Invalid { name, reason: reason.into() }
+    pub fn invalid(name: &'static str, reason: impl fmt::Display) -> Self {
+        Self::Invalid { name, reason: reason.to_string() }
     }
 }
 
+/// The secrets under `access` of a store or notification are invalid. The messages never quote a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AccessError {
+    #[error("this kind takes no `access`: {advice}")]
+    NotAccepted { advice: &'static str },
+    #[error("the access of the store is not {expected}")]
+    NotJson { expected: &'static str },
+    #[error(transparent)]
+    Unknown(#[from] ParamError),
+    #[error("`{name}` is missing: {help}")]
+    Missing { name: &'static str, help: &'static str },
+    #[error("the access of the store has neither `{0}` nor `{1}`")]
+    MissingEither(&'static str, &'static str),
+    #[error("`{name}` {problem}")]
+    Malformed { name: &'static str, problem: &'static str },
+    #[error("`{name}` is invalid: {error}")]
+    Url { name: &'static str, error: UrlError },
+}
+
 impl Description {
-    /// Whether it can do nothing without a secret.
+    /// Whether the kind requires at least one secret.
     #[must_use]
     pub fn needs_access(&self) -> bool {
         self.access.iter().any(|secret| secret.need == Need::Required)
     }
 
-    /// The first parameter that differs and may decide where secrets go.
+    /// Returns the first parameter that differs between `old` and `new` and could send secrets to another destination.
     #[must_use]
     pub fn steered<'a>(
         &'a self,
@@ -170,7 +192,7 @@ impl Description {
         given.get(name).map(|value| value.trim()).or_else(default)
     }
 
-    /// Whether it uses the node's ambient credentials: it accepts a secret but has none.
+    /// Whether the kind falls back to the node's ambient credentials: its secrets are optional, and none was given.
     #[must_use]
     pub fn is_borrowed(&self, has_access: bool) -> bool {
         !has_access && !self.access.is_empty() && !self.needs_access()
@@ -235,53 +257,53 @@ impl<'a> Params<'a> {
         self.text(name)?.map(read).transpose()
     }
 
-    /// A number from 1 to what its form allows.
+    /// Reads a number from 1 to the maximum of its [`Form::Count`].
     pub fn count(self, name: &'static str) -> Result<usize, ParamError> {
         let form = self.described.iter().find(|param| param.name == name).map(|param| param.form);
-        let most = if let Some(Form::Count(most)) = form { most } else { usize::MAX };
+        let max = if let Some(Form::Count(max)) = form { max } else { usize::MAX };
         let text = self.required(name)?;
         match text.parse() {
-            Ok(count) if (1..=most).contains(&count) => Ok(count),
-            _ => Err(ParamError::invalid(name, format!("`{text}` is not a number from 1 to {most}"))),
+            Ok(count) if (1..=max).contains(&count) => Ok(count),
+            _ => Err(ParamError::invalid(name, format!("`{text}` is not a number from 1 to {max}"))),
         }
     }
 
-    /// A length of time such as `5s` or `500ms`. It must be from 1 ms to 10 minutes.
+    /// Reads a duration such as `5s` or `500ms`. It must be from 1 ms to 10 minutes.
     pub fn duration(self, name: &'static str) -> Result<Duration, ParamError> {
         let text = self.required(name)?;
-        let longest = Duration::from_millis(model::caps::ATTEMPT_MAX.0);
+        let max = Duration::from_millis(model::caps::ATTEMPT_MAX.0);
         match humantime::parse_duration(text) {
-            Ok(span) if (Duration::from_millis(1)..=longest).contains(&span) => Ok(span),
+            Ok(span) if (Duration::from_millis(1)..=max).contains(&span) => Ok(span),
             Ok(_) => Err(ParamError::invalid(name, format!("`{text}` is not within 1ms to 10m"))),
             Err(_) => Err(ParamError::invalid(name, format!("`{text}` is not a duration such as `5s`"))),
         }
     }
 
-    /// Whether a parameter whose form lists `false` and `true` is `true`.
+    /// Reads a parameter whose choices are `false` and `true`.
     pub fn flag(self, name: &'static str) -> Result<bool, ParamError> {
         Ok(self.word(name)? == Some("true"))
     }
 
-    /// One of the words that its form lists, if it is given.
+    /// Reads a parameter that must be one of the choices of its [`Form::OneOf`].
     pub fn word(self, name: &'static str) -> Result<Option<&'a str>, ParamError> {
         let form = self.described.iter().find(|param| param.name == name).map(|param| param.form);
-        let words = if let Some(Form::OneOf(words)) = form { words } else { &[] };
+        let choices = if let Some(Form::OneOf(choices)) = form { choices } else { &[] };
         match self.text(name)? {
-            Some(word) if !words.contains(&word) => {
-                Err(ParamError::invalid(name, format!("`{word}` is not one of {}", words.join(", "))))
+            Some(word) if !choices.contains(&word) => {
+                Err(ParamError::invalid(name, format!("`{word}` is not one of {}", choices.join(", "))))
             }
             word => Ok(word),
         }
     }
 }
 
-/// Whether people put secrets under such a name.
+/// Whether the name suggests a secret.
 pub fn is_secretive(name: &str) -> bool {
     let name = name.to_lowercase().replace('-', "_");
     name.ends_with("pass") || SECRETIVE.iter().any(|part| name.contains(part))
 }
 
-/// Whether it is an address such as `https://user:password@host`.
+/// Whether `value` is a URL with a password, such as `https://user:password@host`.
 fn carries_login(value: &str) -> bool {
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next());
     authority.and_then(|authority| authority.rsplit_once('@')).is_some_and(|(login, _)| login.contains(':'))
@@ -326,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_by_their_form_or_refused_by_name() {
+    fn values_are_parsed_by_their_declared_type() {
         let good = given(&[("host", " db "), ("many", "9"), ("mode", "hard")]);
         let params = Params::read(&good, &KIND).unwrap();
         assert_eq!((params.required("host"), params.port("port")), (Ok("db"), Ok(Some(5432))));
@@ -342,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_default_that_is_written_out_changes_nothing() {
+    fn an_explicit_default_value_is_not_a_change() {
         let written = BTreeMap::from([("port".to_owned(), " 5432".to_owned())]);
         assert_eq!(KIND.steered(&BTreeMap::new(), &written), None);
         let unknown = BTreeMap::from([("further".to_owned(), "x".to_owned())]);

@@ -1,20 +1,22 @@
-//! What is missing at a target for a rotation or a grant, found before anything is changed.
+//! Preflight checks, which find what a target lacks for a rotation or a grant before anything is changed.
+
+use std::fmt::Display;
 
 use model::{resource::credential::Strategy, time::Span};
 use serde::{Deserialize, Serialize};
 
 use crate::{Fault, Login};
 
-/// What a target is asked about.
+/// The requirements that a preflight check tests a target against.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Requirements<'a> {
-    /// How a credential is to be rotated.
+    /// The rotation strategy of the credential.
     pub strategy: Option<&'a Strategy>,
-    /// The roles that break-glass is to hand out.
+    /// The roles that break-glass grants hand out.
     pub break_glass_roles: &'a [String],
-    /// The value in use, where there is one.
+    /// The value in use, if there is one.
     pub current: Option<&'a Login>,
-    /// How long each value has to work: until the next one has taken its place.
+    /// How long each value must stay valid: until the next one has replaced it.
     pub lifetime: Option<Span>,
     /// The credential is the administrative login itself.
     pub is_own_login: bool,
@@ -45,7 +47,7 @@ pub enum IssueSeverity {
     Notice,
     /// Blocks changes at the target until it is fixed.
     Missing,
-    /// It was declared wrong, and is refused.
+    /// The declaration is invalid and is rejected.
     Refused,
     /// The login in use does not work.
     LockedOut,
@@ -65,8 +67,8 @@ impl PreflightIssue {
         Self { severity: IssueSeverity::Missing, message: message.into(), fix: None }
     }
 
-    pub fn refused(message: impl Into<String>) -> Self {
-        Self { severity: IssueSeverity::Refused, message: message.into(), fix: None }
+    pub fn refused(message: impl Display) -> Self {
+        Self { severity: IssueSeverity::Refused, message: message.to_string(), fix: None }
     }
 
     pub fn locked_out(message: impl Into<String>) -> Self {
@@ -82,12 +84,12 @@ impl PreflightIssue {
 /// Fails if any issue is more than a notice. The error lists them with their fixes.
 pub fn pass(issues: &[PreflightIssue]) -> Result<(), Fault> {
     let blocking: Vec<&PreflightIssue> =
-        issues.iter().filter(|one| one.severity > IssueSeverity::Notice).collect();
+        issues.iter().filter(|issue| issue.severity > IssueSeverity::Notice).collect();
     if blocking.is_empty() {
         return Ok(());
     }
-    let message: Vec<&str> = blocking.iter().map(|one| one.message.as_str()).collect();
-    let mut fixes: Vec<&str> = blocking.iter().filter_map(|one| one.fix.as_deref()).collect();
+    let message: Vec<&str> = blocking.iter().map(|issue| issue.message.as_str()).collect();
+    let mut fixes: Vec<&str> = blocking.iter().filter_map(|issue| issue.fix.as_deref()).collect();
     fixes.dedup();
     let advice = if fixes.is_empty() { String::new() } else { format!("; run: {}", fixes.join("; ")) };
     Err(Fault::rejected(format!("{}{advice}", message.join("; "))))

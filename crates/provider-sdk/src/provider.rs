@@ -1,5 +1,6 @@
-//! The operations of a target. [`Provider`] has the five that every target needs, and [`optional`] has the others. A target consists
-//! of places that accept logins, such as a primary and its replicas, and an operation acts at each reachable one.
+//! The operations of a target. [`Provider`] has the five that every target needs, and [`optional`] has the others. A
+//! target consists of places that accept logins, such as a primary and its replicas. An operation acts at every place
+//! that is reachable.
 
 pub mod optional;
 
@@ -16,35 +17,36 @@ use serde::{Deserialize, Serialize};
 use self::optional::{AccountControl, Inspector, KeyIssuer, TemporaryUsers, Topology, Unsupported};
 use crate::{Fault, Login, Password, PreflightIssue, Requirements, preflight::pass};
 
-/// Fresh logins in a row that must succeed before a version counts as verified.
+/// Consecutive logins, each on a new connection, that must succeed before a version counts as verified.
 const VERIFICATIONS: u32 = 2;
 
-/// How the names of temporary users begin; a user with another name is never removed.
+/// The prefix of temporary users' names. A user without it is never removed.
 pub const TEMPORARY_PREFIX: &str = "revolve_bg_";
 
-/// How the message of [`Probe::lagging`] begins.
+/// The prefix of the message of [`Probe::lagging`].
 const LAGGING: &str = "the change has not been replicated there yet";
 
 /// The result of a login attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
-    /// It logged in and could work.
+    /// The login succeeded and the session was usable.
     Live,
-    /// The password was accepted, but no session given, and why: the credential is not dead.
+    /// The password was accepted, so the credential is valid, but the server opened no session. Holds the reason.
     Admitted(String),
     Refused(String),
-    /// It could not be found out.
+    /// The attempt failed without showing whether the login works.
     Unknown(Fault),
-    /// It can never be found out from here, and why: an account for another network, say.
+    /// The login can never be tested from this node, for example because the account is restricted to another network.
+    /// Holds the reason.
     Unasked(String),
 }
 
 impl Probe {
-    /// A replica refuses a login that it will accept once it has caught up. This is no variant of its own, because nodes and
-    /// workers of the last release could not read one.
+    /// A replica refuses a login that it will accept once it has caught up. This is not a separate variant, because
+    /// nodes and workers of the previous release could not deserialize it.
     #[must_use]
-    pub fn lagging(why: &str) -> Self {
-        Self::Unknown(Fault::unreachable(format!("{LAGGING}: {why}")))
+    pub fn lagging(reason: &str) -> Self {
+        Self::Unknown(Fault::unreachable(format!("{LAGGING}: {reason}")))
     }
 
     #[must_use]
@@ -65,10 +67,10 @@ impl Probe {
 /// Where logins of a target are accepted: a server, an account, or the address that consumers are given.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// By which people know it, such as `db-2:5432` or `app@10.%`. The same as in [`Topology::probe_everywhere`].
+    /// The display name, such as `db-2:5432` or `app@10.%`. [`Topology::probe_everywhere`] uses the same names.
     pub name: String,
     pub kind: PlaceKind,
-    /// Why nothing can be done there at present, for display.
+    /// Why the place is currently unavailable, for display.
     pub hindrance: Option<String>,
 }
 
@@ -91,22 +93,22 @@ impl PlaceKind {
     }
 }
 
-/// A value that a target is to accept.
+/// A request to make a target accept a new value.
 #[derive(Clone, Copy, Debug)]
 pub struct InstallRequest<'a> {
     pub login: &'a Login,
-    /// The value in use. Where an account has several it goes on working beside the new one.
+    /// The value in use. If an account can have several values, this one keeps working alongside the new one.
     pub current: Option<&'a Login>,
-    /// If passwords expire at the target, this one must last until then.
+    /// If passwords expire at the target, the new one must stay valid until this time.
     pub needed_until: Time,
     /// No login works now, so skip unreachable places. Otherwise they fail the install before anything changes.
     pub is_urgent: bool,
-    /// The value is added to those that the account has, where a target can also replace them.
+    /// Whether to add the value to the account's existing ones, at a target that can also replace them.
     pub overlaps: bool,
 }
 
 impl<'a> InstallRequest<'a> {
-    /// A value for an account of which nothing else is known.
+    /// A request for an account without a known current value.
     #[must_use]
     pub const fn first(login: &'a Login) -> Self {
         Self { login, current: None, needed_until: Time(0), is_urgent: false, overlaps: false }
@@ -116,9 +118,9 @@ impl<'a> InstallRequest<'a> {
 /// A login that was proven to work.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verification {
-    /// What was seen, for display.
+    /// A summary of the check, for display.
     pub note: String,
-    /// The result at each place, if there are several. Places that must accept it were tried first.
+    /// The result at each place, if there are several. Places that must accept the login were tried first.
     pub places: Vec<(String, Probe)>,
 }
 
@@ -131,23 +133,23 @@ impl From<String> for Verification {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClosedSessions {
     pub count: u64,
-    /// The places that did not answer, by name, and why: sessions may go on there.
+    /// The places that did not respond, each with the reason. Sessions may still be open there.
     pub missed: Vec<(String, String)>,
 }
 
 impl ClosedSessions {
     pub fn miss(&mut self, place: String, fault: &Fault) {
-        let why = fault.without(&place).to_owned();
-        self.missed.push((place, why));
+        let reason = fault.without(&place).to_owned();
+        self.missed.push((place, reason));
     }
 }
 
-/// From how many were cut at each place.
+/// Sums the results of closing sessions at each place.
 impl FromIterator<(String, Result<u64, Fault>)> for ClosedSessions {
-    fn from_iter<I: IntoIterator<Item = (String, Result<u64, Fault>)>>(cut: I) -> Self {
+    fn from_iter<I: IntoIterator<Item = (String, Result<u64, Fault>)>>(results: I) -> Self {
         let mut all = Self::default();
-        for (place, cut) in cut {
-            match cut {
+        for (place, result) in results {
+            match result {
                 Ok(count) => all.count += count,
                 Err(fault) => all.miss(place, &fault),
             }
@@ -170,20 +172,20 @@ pub enum LoginActivity {
     Unsupported,
     #[serde(rename = "Unseen")]
     Idle,
-    /// With a description of the clients for display: addresses, application names and counts.
+    /// Holds a description of the clients for display: addresses, application names and counts.
     #[serde(rename = "Seen")]
     Active(String),
 }
 
-/// What users and roles may do, by their names: one right in each text, and never a hash of a password.
+/// The privileges of users and roles, by name. Each string is one privilege, and never contains a password hash.
 pub type Rights = BTreeMap<String, BTreeSet<String>>;
 
-/// A login to be cut off, and the one of the same credential that must go on, if any.
+/// A request to retire a login or to close its sessions.
 #[derive(Clone, Copy, Debug)]
 pub struct RetireRequest<'a> {
     /// The login to retire.
     pub login: &'a Login,
-    /// The login that must keep working.
+    /// The login of the same credential that must keep working, if any.
     pub survivor: Option<&'a Login>,
 }
 
@@ -192,20 +194,20 @@ pub struct RetireRequest<'a> {
 pub struct TemporaryUser {
     /// Its name begins with [`TEMPORARY_PREFIX`].
     pub login: Login,
-    /// The role it becomes a member of, unless it has `may`.
+    /// The role that the user becomes a member of, unless `may` is set.
     pub role: String,
-    /// Exactly what it may do, in place of a role.
+    /// The user's exact permissions, instead of a role.
     pub may: Option<Permissions>,
     /// The target itself refuses the login from then on, as a second safeguard.
     pub valid_until: Time,
 }
 
-/// The operations that every target has. All are idempotent and run under the caller's deadline. None may rely on state that an
-/// earlier one has left in the provider, because different remote workers may perform them.
+/// The operations that every target has. All are idempotent and run under the caller's deadline. None may rely on
+/// state that an earlier call left in the provider, because different remote workers may perform them.
 #[async_trait]
 pub trait Provider: Send + Sync {
     /// Lists unmet requirements. Changes nothing.
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault>;
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault>;
 
     /// Makes the target accept a login. Returns a note for users.
     async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault>;
@@ -213,17 +215,17 @@ pub trait Provider: Send + Sync {
     /// Attempts a login on a connection of its own.
     async fn probe(&self, login: &Login) -> Probe;
 
-    /// Makes the target refuse a login from now on. Open sessions are not closed. It fails only if no place responds: the places that
-    /// it has missed are found by [`Topology::probe_everywhere`].
+    /// Makes the target refuse a login from now on. Open sessions are not closed. Fails only if no place responds:
+    /// [`Topology::probe_everywhere`] finds the places that were missed.
     async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault>;
 
     /// Closes the sessions opened with a login at each place that responds, and returns once they are gone.
     async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault>;
 
-    /// Runs at the start of an install, and fails if a requirement is not met. It changes no login, but may prepare an idle user if
-    /// the target is declared to allow that.
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        pass(&self.check(wanted).await?)
+    /// Runs at the start of an install, and fails if a requirement is not met. It changes no login, but may prepare an
+    /// idle user if the target's declaration allows that.
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        pass(&self.check(requirements).await?)
     }
 
     /// Proves that `login` is accepted and that a wrong password is not.
@@ -285,11 +287,11 @@ impl dyn Provider + '_ {
     }
 }
 
-/// What several servers have listed. It fails only if none answers.
+/// Concatenates the lists that several servers returned. Fails only if all servers failed.
 pub fn from_all_that_answer<T>(
-    answers: impl IntoIterator<Item = Result<Vec<T>, Fault>>,
+    responses: impl IntoIterator<Item = Result<Vec<T>, Fault>>,
 ) -> Result<Vec<T>, Fault> {
-    let (lists, faults): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
+    let (lists, faults): (Vec<_>, Vec<_>) = responses.into_iter().partition(Result::is_ok);
     match faults.into_iter().next() {
         Some(fault) if lists.is_empty() => fault,
         Some(_) | None => Ok(lists.into_iter().flatten().flatten().collect()),
@@ -297,40 +299,42 @@ pub fn from_all_that_answer<T>(
 }
 
 pub(crate) fn unknown_password() -> Fault {
-    Fault::permanent("this target ends only passwords that Revolve knows")
+    Fault::permanent("this target can only revoke passwords that Revolve knows")
 }
 
-/// Closes a user at a target where [`Provider::retire`] without a survivor ends all its passwords.
+/// Disables a user at a target where [`Provider::retire`] without a survivor revokes all of the user's passwords.
 pub async fn close_user(provider: &dyn Provider, stand_in: &Login, is_admin: bool) -> Result<String, Fault> {
     if is_admin {
-        return Err(Fault::permanent("it is the administrative user and cannot end itself"));
+        return Err(Fault::permanent("it is the administrative user and cannot revoke its own login"));
     }
     provider.retire(&RetireRequest { login: stand_in, survivor: None }).await
 }
 
-/// Several fresh logins in a row, then one with a wrong password: a target that takes any password proves nothing. A password
-/// that is accepted while there is no session to be had is proven as well.
+/// Logs in several times on new connections, then once with a wrong password, because a target that accepts any
+/// password proves nothing. A password also counts as verified if it is accepted but the server opens no session.
 pub async fn verify<P: Provider + ?Sized>(provider: &P, login: &Login) -> Result<String, Fault> {
     let name = &login.principal;
-    // A temporary user had no password before that a server might still go by.
+    // A temporary user has no earlier password that a server might still be using.
     let times = if name.starts_with(TEMPORARY_PREFIX) { 1 } else { VERIFICATIONS };
-    let mut hindered = None;
+    let mut no_session_reason = None;
     for _ in 0..times {
         match provider.probe(login).await {
             Probe::Live => {}
-            Probe::Admitted(why) => hindered = Some(why),
-            // A replica or a cache in between may lag behind: worth another try.
-            Probe::Refused(why) => return Err(Fault::retryable(format!("`{name}` is refused: {why}"))),
+            Probe::Admitted(reason) => no_session_reason = Some(reason),
+            // A replica or a cache in between may lag behind, so a retry can succeed.
+            Probe::Refused(reason) => return Err(Fault::retryable(format!("`{name}` is refused: {reason}"))),
             Probe::Unknown(fault) => return Err(fault),
-            Probe::Unasked(why) => return Err(Fault::permanent(format!("`{name}` cannot be tried: {why}"))),
+            Probe::Unasked(reason) => {
+                return Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}")));
+            }
         }
     }
     refuses_any_password(provider, login).await?;
-    Ok(match hindered {
+    Ok(match no_session_reason {
         None if times == 1 => format!("`{name}` logged in; a wrong password was refused"),
         None => format!("`{name}` logged in {times} times; a wrong password was refused"),
-        Some(why) => format!(
-            "the password of `{name}` was accepted and a wrong one refused, though it was given no session: {why}"
+        Some(reason) => format!(
+            "the password of `{name}` was accepted and a wrong one refused, though it was given no session: {reason}"
         ),
     })
 }
@@ -345,6 +349,6 @@ pub async fn refuses_any_password<P: Provider + ?Sized>(provider: &P, login: &Lo
             "the target accepts any password for `{name}`: rotating it would prove nothing"
         ))),
         Probe::Unknown(fault) => Err(fault),
-        Probe::Unasked(why) => Err(Fault::permanent(format!("`{name}` cannot be tried: {why}"))),
+        Probe::Unasked(reason) => Err(Fault::permanent(format!("`{name}` cannot be tested: {reason}"))),
     }
 }

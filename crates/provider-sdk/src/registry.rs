@@ -6,8 +6,8 @@ use crate::{
     store, target,
 };
 
-/// A list of kinds. The `providers` crate submits one with [`inventory::submit`], so every binary that links that crate has its
-/// kinds, and the crates that look kinds up do not have to be compiled again when a provider changes.
+/// A list of kinds. The `providers` crate submits one with [`inventory::submit`]. Every binary that links that crate
+/// thereby has its kinds, and the crates that look kinds up are not recompiled when a provider changes.
 pub struct Registry {
     pub targets: &'static [&'static dyn target::TargetKind],
     pub stores: &'static [&'static dyn store::StoreKind],
@@ -16,7 +16,7 @@ pub struct Registry {
 
 inventory::collect!(Registry);
 
-/// The kinds of one sort, from every list that was submitted.
+/// Collects the target, store or notifier kinds, as selected by `list`, from every submitted registry.
 pub(crate) fn kinds<K: ?Sized>(list: fn(&Registry) -> &'static [&'static K]) -> Vec<&'static K> {
     inventory::iter::<Registry>().flat_map(list).copied().collect()
 }

@@ -6,12 +6,12 @@ use model::resource::target::{Alphabet, SecretPolicy};
 use rand::distr::{Distribution, slice::Choose};
 use secrecy::{ExposeSecret, SecretString};
 
-/// The field of nearly every material.
+/// The name of the password field, which nearly every [`Material`] has.
 pub const PASSWORD: &str = "password";
-/// Begins the text of a material that is more than a password.
+/// Prefixes the serialized form of a [`Material`] that is more than a password.
 const MARK: char = '\u{1}';
 
-/// What a version, or the access of a target, consists of: named secrets that the provider understands.
+/// The named secrets of a version, or of a target's administrative credentials. The provider defines the names.
 #[derive(Clone, Debug, Default)]
 pub struct Material(BTreeMap<String, SecretString>);
 
@@ -20,7 +20,7 @@ impl Material {
         Self(fields.into_iter().collect())
     }
 
-    /// The text of a secret; empty when there is none of that name.
+    /// Returns the secret of this name, or an empty string if there is none.
     #[must_use]
     pub fn get(&self, field: &str) -> &str {
         self.0.get(field).map_or("", |secret| secret.expose_secret())
@@ -35,25 +35,25 @@ impl Material {
         self.0.iter().map(|(name, secret)| (name.as_str(), secret))
     }
 
-    /// The text to seal. A lone password is stored bare, which every release can read.
+    /// Serializes the secrets for sealing. A single password is stored as it is, which every release can read.
     #[must_use]
     pub fn to_text(&self) -> SecretString {
-        let alone =
+        let only_password =
             self.0.get(PASSWORD).filter(|it| self.0.len() == 1 && !it.expose_secret().starts_with(MARK));
-        if let Some(password) = alone {
+        if let Some(password) = only_password {
             return password.clone();
         }
         let fields: BTreeMap<&str, &str> =
             self.0.iter().map(|(name, secret)| (name.as_str(), secret.expose_secret())).collect();
         let json =
-            zeroize::Zeroizing::new(serde_json::to_string(&fields).expect("texts can be written as JSON"));
+            zeroize::Zeroizing::new(serde_json::to_string(&fields).expect("strings can be written as JSON"));
         let mut text = String::with_capacity(json.len() + MARK.len_utf8());
         text.push(MARK);
         text.push_str(&json);
         text.into()
     }
 
-    /// Reads what [`Self::to_text`] gave.
+    /// Parses the output of [`Self::to_text`].
     #[must_use]
     pub fn from_text(text: SecretString) -> Self {
         let fields = text.expose_secret().strip_prefix(MARK).map(serde_json::from_str);
@@ -63,7 +63,7 @@ impl Material {
         }
     }
 
-    /// The same fields with other content, which no target may take.
+    /// Returns a copy with every secret replaced by `other`, to test that a target rejects wrong secrets.
     #[must_use]
     pub fn altered(&self, other: &Password) -> Self {
         Self(self.0.keys().map(|name| (name.clone(), other.as_secret().clone())).collect())
@@ -86,9 +86,9 @@ impl From<Password> for Material {
 pub struct Password(SecretString);
 
 impl Password {
-    /// Draws a password from the thread's cryptographic generator. It has a character of every class in the alphabet
-    /// (upper case, lower case, digit, symbol), because servers such as Active Directory reject other passwords. The
-    /// first is a letter or digit: in many places a symbol there begins an option, a comment or a path.
+    /// Generates a password with the thread's cryptographic generator. It has a character of every class in the
+    /// alphabet (upper case, lower case, digit, symbol), because servers such as Active Directory reject other
+    /// passwords. The first is a letter or digit, because a leading symbol is often read as an option, comment or path.
     #[must_use]
     pub fn generate(policy: &SecretPolicy) -> Self {
         let draw = |alphabet: Alphabet| {
@@ -97,10 +97,10 @@ impl Password {
         let (first, rest) = (draw(Alphabet::Alphanumeric), draw(policy.alphabet));
         let mut rng = rand::rng();
         loop {
-            // Filled to its capacity and never beyond: no copy is left behind by a reallocation.
+            // Allocate the exact capacity, so that no reallocation leaves a copy in memory.
             let mut text = String::with_capacity(usize::from(policy.length));
-            text.extend((0..policy.length).map(|place| {
-                let draw = if place == 0 { &first } else { &rest };
+            text.extend((0..policy.length).map(|index| {
+                let draw = if index == 0 { &first } else { &rest };
                 char::from(*draw.sample(&mut rng))
             }));
             let password = Self(text.into());
@@ -158,7 +158,7 @@ pub fn hide<'a>(text: &str, materials: impl IntoIterator<Item = &'a Material>) -
         .fold(text.to_owned(), |text, secret| text.replace(secret, "…"))
 }
 
-/// Whom to log in as, and with what.
+/// A principal and its secrets.
 #[derive(Clone, Debug)]
 pub struct Login {
     /// A user, or the id of a key.
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_passwords_are_alike_and_none_is_printed() {
+    fn passwords_are_unique_and_hidden_from_debug_output() {
         let policy = SecretPolicy::default();
         let (one, other) = (Password::generate(&policy), Password::generate(&policy));
         assert_ne!(one.expose(), other.expose());
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_alone_is_sealed_as_it_is_and_more_of_it_comes_back_whole() {
+    fn material_round_trips_and_a_single_password_is_stored_unchanged() {
         let back = |material: &Material| Material::from_text(material.to_text());
         let plain = Material::from(SecretString::from("pass"));
         assert_eq!((plain.to_text().expose_secret(), back(&plain).get("password")), ("pass", "pass"));

@@ -1,6 +1,6 @@
-//! Commands for people to paste into a shell.
+//! Builds shell commands for users to paste.
 
-/// One argument, in quotes where it needs them.
+/// Quotes one argument if it needs quoting.
 pub fn quoted(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
@@ -14,7 +14,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_shell_would_read_is_quoted() {
+    fn shell_metacharacters_are_quoted() {
         assert_eq!(
             (quoted("orders_a"), quoted(""), quoted(".*")),
             ("orders_a".into(), "''".into(), "'.*'".into())

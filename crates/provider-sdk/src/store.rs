@@ -1,5 +1,5 @@
-//! Stores: where consumers read current values, beside the cluster's own `builtin`. A bundle is staged, promoted, and taken back;
-//! each verb may be repeated.
+//! External stores from which consumers read current values, in addition to the cluster's own `builtin` store. A
+//! rotation stages a bundle, promotes it, and restores the previous one on rollback.
 
 use std::collections::BTreeMap;
 
@@ -10,34 +10,52 @@ use secrecy::{ExposeSecret as _, SecretString};
 use crate::{
     Fault, Material, NodeSettings,
     bundle::Bundle,
-    params::{Description, ParamError},
+    params::{AccessError, Description, ParamError},
     registry,
 };
 
-/// One sort of store, such as AWS Secrets Manager.
+/// The path of a secret is not valid for its store.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SecretPathError {
+    #[error("`{path}` is not {expected}")]
+    Malformed { path: String, expected: &'static str },
+    #[error("`{path}` includes the mount: give only the part after `secret/data/`")]
+    IncludesMount { path: String },
+    #[error("the name is longer than {max_bytes} bytes, or has control characters")]
+    TooLongOrUnprintable { max_bytes: usize },
+}
+
+impl SecretPathError {
+    pub fn malformed(path: &str, expected: &'static str) -> Self {
+        Self::Malformed { path: path.to_owned(), expected }
+    }
+}
+
+/// A kind of store, such as AWS Secrets Manager.
 #[async_trait]
 pub trait StoreKind: Send + Sync {
     fn description(&self) -> &'static Description;
 
     fn check(&self, store: &Declared) -> Result<(), ParamError>;
 
-    fn check_path(&self, path: &str) -> Result<(), String>;
+    fn check_path(&self, path: &str) -> Result<(), SecretPathError>;
 
-    /// Whether it uses the node's ambient credentials, such as the machine identity.
+    /// Whether the store uses the node's ambient credentials, such as the host's cloud identity.
     fn is_borrowed(&self, store: &Declared, has_access: bool) -> bool;
 
-    /// Where a secret is, the same for every store that leads there; `None` where that cannot be said beforehand.
+    /// Returns a key that identifies the secret, and is equal for all stores that refer to it. Returns `None` if that
+    /// cannot be determined from the declaration.
     fn place(&self, store: &Declared, path: &str) -> Option<String>;
 
-    /// Whether two names may be those of one secret.
+    /// Whether two paths may refer to the same secret.
     fn may_be_same(&self, one: &str, other: &str) -> bool {
         one == other
     }
 
-    /// Checks the secret that opens a store, when it is given. Errors never quote the content.
-    fn check_access(&self, access: &SecretString) -> Result<(), String>;
+    /// Validates the credentials of a store. Errors never quote them.
+    fn check_access(&self, access: &SecretString) -> Result<(), AccessError>;
 
-    /// A warning if one rotation per `period` is too frequent for this store.
+    /// Returns a warning if one rotation per `period` is too frequent for this store.
     fn too_often(&self, _period: Span) -> Option<String> {
         None
     }
@@ -52,22 +70,22 @@ pub trait StoreKind: Send + Sync {
 }
 
 pub struct StoredSecret {
-    /// The JSON object in it; `None` if there is no secret, or nothing in it.
+    /// The secret's JSON object, or `None` if the secret does not exist or is empty.
     pub data: Option<SecretString>,
-    /// Changes with every write, by any writer.
+    /// A revision marker that changes with every write, by any writer.
     pub mark: String,
 }
 
 /// The operations of a store. All are idempotent and run under the caller's deadline.
 #[async_trait]
 pub trait Store: Send + Sync {
-    /// Puts the bundle beside the current value; consumers go on reading the current one. A store without such a place makes
-    /// sure that it would take the bundle: what it refuses must come to light before the target changes.
+    /// Writes the bundle next to the current value, which consumers keep reading. A store that cannot stage values
+    /// checks that it would accept the bundle, because a rejection must be detected before the target changes.
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault>;
 
-    /// Makes sure that it would take a bundle such as this one, and changes nothing: asked before a target issues a value, which can
-    /// only be staged when it is there.
-    async fn check(&self, _path: &str, _like: &Bundle) -> Result<(), Fault> {
+    /// Checks that the store would accept a bundle like `sample`, and changes nothing. It is called before a target
+    /// issues a value, because the value can only be staged afterwards.
+    async fn check(&self, _path: &str, _sample: &Bundle) -> Result<(), Fault> {
         Ok(())
     }
 
@@ -76,20 +94,20 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
-    /// What consumers read now; `None` where the store cannot tell.
+    /// Reads the current value. Returns `None` if the store does not support reading.
     async fn read(&self, _path: &str) -> Result<Option<StoredSecret>, Fault> {
         Ok(None)
     }
 
-    /// Makes `bundle` the current value in the place of `held`, and fails where somebody has written since that was read.
-    async fn replace(&self, _path: &str, _held: &StoredSecret, _bundle: &Bundle) -> Result<(), Fault> {
-        Err(Fault::rejected("this kind of store is written by rotations alone"))
+    /// Replaces `stored` with `bundle` as the current value. Fails if the secret was written after `stored` was read.
+    async fn replace(&self, _path: &str, _stored: &StoredSecret, _bundle: &Bundle) -> Result<(), Fault> {
+        Err(Fault::rejected("this kind of store can only be written by a rotation"))
     }
 
-    /// Makes a staged bundle the current value, in one change, and makes sure that it is.
+    /// Atomically makes a staged bundle the current value, and confirms the change.
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault>;
 
-    /// Takes `candidate` back: what was current before it is current again, and it is not staged any more.
+    /// Rolls `candidate` back: the previous value becomes current again, and the candidate is no longer staged.
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault>;
 }
 
@@ -113,15 +131,15 @@ pub async fn connect(
     kind.connect(store, access, node).await
 }
 
-/// The credentials of a store, by name, from the JSON in which they are kept.
-pub fn secrets(access: &SecretString) -> Result<Material, String> {
-    // The parser's own message could repeat a part of the content.
+/// Parses the credentials of a store from the JSON object in which they are kept.
+pub fn secrets(access: &SecretString) -> Result<Material, AccessError> {
+    // The parser's error could quote a secret.
     let fields: BTreeMap<String, SecretString> = serde_json::from_str(access.expose_secret())
-        .map_err(|_| "the access of the store is not a JSON object of texts".to_owned())?;
+        .map_err(|_| AccessError::NotJson { expected: "a JSON object of strings" })?;
     Ok(Material::new(fields))
 }
 
-/// A validated parameter can still be rejected by a different build.
+/// Converts a parameter error into a fault. A parameter that was validated can still be rejected by a different build.
 #[must_use]
 pub fn refused(store: &Declared, error: &ParamError) -> Fault {
     Fault::permanent(format!("store `{}`: {error}", store.name))

@@ -1,5 +1,7 @@
-//! Targets: the systems whose logins Revolve rotates. A [`TargetKind`] describes one sort of system, validates its declarations, and
-//! builds the [`Provider`] that talks to it.
+//! Targets: the systems whose logins Revolve rotates. A [`TargetKind`] describes one kind of system, validates its
+//! declarations, and builds the [`Provider`] that talks to it.
+
+use std::fmt::Display;
 
 use model::{
     process::attempt::FailureClass,
@@ -12,14 +14,62 @@ use crate::{
     registry,
 };
 
-/// Checks that the administrative login of `target` can replace its own secret by `strategy`.
-pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) -> Result<(), String> {
-    let kind = kind(&target.provider).map_err(|error| error.to_string())?;
+/// A target does not support a rotation strategy.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StrategyError {
+    /// `account` is a noun phrase such as "a PostgreSQL role".
+    #[error("{account} has one password: use single-user, or alternating-users for an overlap")]
+    OnePassword { account: &'static str },
+    #[error("{reason}: use overlapping")]
+    NeedsOverlapping { reason: &'static str },
+    #[error(
+        "an account of this target has one value: use single-user or alternating-users, or declare `overlap: many`"
+    )]
+    NeedsOverlapMany,
+    /// `noun` is a plural such as "roles".
+    #[error("alternating-users needs two {noun}, not `{name}` twice")]
+    SameUserTwice { noun: &'static str, name: String },
+    #[error(transparent)]
+    InvalidName(#[from] AccountNameError),
+}
+
+/// The name of a user or role is not valid at a target. `noun` includes its article, as in "a role".
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AccountNameError {
+    #[error("the name of {noun} is empty")]
+    Empty { noun: &'static str },
+    #[error("`{name}` cannot be {noun}: {rule}")]
+    Invalid { name: String, noun: &'static str, rule: String },
+}
+
+impl AccountNameError {
+    pub fn invalid(name: &str, noun: &'static str, rule: impl Display) -> Self {
+        Self::Invalid { name: name.to_owned(), noun, rule: rule.to_string() }
+    }
+}
+
+/// The administrative login of a target cannot rotate its own secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum OwnLoginError {
+    #[error(transparent)]
+    UnknownKind(#[from] ParamError),
+    #[error(
+        "this target issues its secrets, and cannot take over its own; rotate it through a second target"
+    )]
+    IssuedSecrets,
+    #[error("the administrative user is `{admin}`, not `{user}`")]
+    WrongUser { admin: String, user: String },
+    #[error("give the current password as `adoptPassword`, so that a failed rotation can return to it")]
+    NoCurrentPassword,
+    #[error("{product} needs `strategy: overlapping` for it")]
+    NeedsOverlapping { product: &'static str },
+}
+
+/// Checks that the administrative login of `target` can rotate its own secret with `strategy`.
+pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) -> Result<(), OwnLoginError> {
+    let kind = kind(&target.provider)?;
     if kind.capabilities(target).origin == Origin::Issued {
-        return Err(
-            "this target issues its secrets, and cannot take over its own; rotate it through a second target"
-                .into(),
-        );
+        return Err(OwnLoginError::IssuedSecrets);
     }
     let user = strategy.successor_of(None);
     let params = crate::params::Params::read(&target.params, kind.description());
@@ -27,17 +77,15 @@ pub fn check_own_login(target: &Target, strategy: &Strategy, has_value: bool) ->
         && let Ok(admin) = params.and_then(|params| params.required("admin_user"))
         && admin != user
     {
-        return Err(format!("the administrative user is `{admin}`, not `{user}`"));
+        return Err(OwnLoginError::WrongUser { admin: admin.to_owned(), user: user.to_owned() });
     }
     if !has_value {
-        return Err(
-            "give the present password as `adoptPassword`, so that a failed rotation can return to it".into(),
-        );
+        return Err(OwnLoginError::NoCurrentPassword);
     }
     kind.check_own_login(strategy)
 }
 
-/// One sort of target, such as PostgreSQL.
+/// A kind of target, such as PostgreSQL.
 pub trait TargetKind: Send + Sync {
     fn description(&self) -> &'static Description;
 
@@ -45,33 +93,33 @@ pub trait TargetKind: Send + Sync {
     fn check(&self, target: &Target) -> Result<(), ParamError>;
 
     /// Checks that the strategy can be run at a target.
-    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), String>;
+    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError>;
 
     fn capabilities(&self, target: &Target) -> Capabilities;
 
-    /// Checks that the administrative login can replace its own secret by `strategy`.
-    fn check_own_login(&self, _strategy: &Strategy) -> Result<(), String> {
+    /// Checks that the administrative login can rotate its own secret with `strategy`.
+    fn check_own_login(&self, _strategy: &Strategy) -> Result<(), OwnLoginError> {
         Ok(())
     }
 
-    /// The parameters that a login needs, if every user may change their own password there. A break-glass envelope prints them,
-    /// and opening it changes the password, which shows the cluster that it was opened.
+    /// Returns the parameters that are needed to log in, if every user can change their own password at the target. A
+    /// break-glass envelope prints them. Opening it changes the password, which is how the cluster detects the opening.
     fn self_service_params(&self) -> Option<&'static [&'static str]> {
         None
     }
 
-    /// Whether its providers list sessions and rights.
+    /// Whether the provider can list sessions and privileges.
     fn shows_sessions(&self) -> bool {
         false
     }
 
-    /// Whether [`crate::Inspector::logins_since`] sees activity on a session that was opened earlier. If not, a session that was seen once
-    /// counts as in use for as long as it is open.
+    /// Whether [`crate::Inspector::logins_since`] sees activity on a session that was opened earlier. If not, a session
+    /// that was seen once counts as in use for as long as it is open.
     fn sees_session_activity(&self) -> bool {
         true
     }
 
-    /// Where consumers find a target.
+    /// The address that consumers connect to.
     fn address(&self, target: &Target) -> Result<Address, ParamError>;
 
     /// The server's own address. A login there proves nothing about another server.
@@ -84,7 +132,7 @@ pub trait TargetKind: Send + Sync {
         Vec::new()
     }
 
-    /// How many steps one node may take at a target at the same time.
+    /// How many steps one node may run concurrently at a target.
     fn steps_at_once(&self, _: &Target) -> usize {
         usize::MAX
     }
@@ -98,26 +146,26 @@ pub trait TargetKind: Send + Sync {
     ) -> Result<Box<dyn Provider>, Fault>;
 }
 
-/// What a target can do, as far as rotations depend on it.
+/// The properties of a target that rotations depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     pub origin: Origin,
     /// Whether sessions can be attributed to one of a user's several values.
     pub tells_sessions_apart: bool,
-    /// Whether a temporary user ends at its time although no node runs.
+    /// Whether the target itself expires a temporary user, even if no node is running.
     pub ends_by_itself: bool,
 }
 
-/// Who makes a value.
+/// Who creates a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// Revolve generates it and commits it before sending it to the target.
     Generated,
-    /// The target makes it: one that no version records is taken back.
+    /// The target creates it. A value that no version records is removed again.
     Issued,
 }
 
-/// Where consumers find a target.
+/// The address that consumers connect to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Address {
     /// The protocol, such as `postgres`.
@@ -154,18 +202,19 @@ pub fn connect(
     }
 }
 
-/// Refuses to retire or disconnect the administrative user, unless it keeps another password. `is_admin` recognizes its name.
+/// Refuses to retire or disconnect the administrative user, unless it keeps another password. `is_admin` recognizes its
+/// name.
 pub fn protect_admin(request: &RetireRequest<'_>, is_admin: impl Fn(&str) -> bool) -> Result<(), Fault> {
     let name = &request.login.principal;
     if is_admin(name) && !request.survivor.is_some_and(|survivor| is_admin(&survivor.principal)) {
         return Err(Fault::permanent(format!(
-            "`{name}` is the administrative user and cannot end itself: give the target another `admin_user` first"
+            "`{name}` is the administrative user and cannot revoke its own login: give the target another `admin_user` first"
         )));
     }
     Ok(())
 }
 
-/// A validated parameter can still be rejected by a different build.
+/// Converts a parameter error into a fault. A parameter that was validated can still be rejected by a different build.
 #[must_use]
 pub fn refused(target: &Target, error: &ParamError) -> Fault {
     Fault::permanent(format!("target `{}`: {error}", target.name))

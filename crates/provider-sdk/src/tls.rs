@@ -1,4 +1,5 @@
-//! TLS towards targets: the modes of libpq's `sslmode`, the trusted CAs, and the client configuration that follows from them.
+//! TLS towards targets: the modes of libpq's `sslmode`, the trusted CAs, and the client configuration that follows from
+//! them.
 
 use std::{
     path::{Path, PathBuf},
@@ -64,7 +65,7 @@ pub enum TlsMode {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrustedCa {
-    /// Those of the operating system and of the node's configuration.
+    /// The CAs of the operating system and of the node's configuration.
     System,
     File(PathBuf),
     Inline(Vec<CertificateDer<'static>>),
@@ -92,24 +93,27 @@ impl Tls {
         !matches!(self.mode, TlsMode::Disable)
     }
 
-    /// The configuration for this mode and CA, or `None` if TLS is disabled. It presents `own` to servers that request a
-    /// client certificate.
-    pub fn client_config(&self, own: Option<&ClientCertificate<'_>>) -> Result<Option<ClientConfig>, Fault> {
-        let own = own.map(ClientCertificate::chain_and_key).transpose()?;
+    /// Returns the configuration for this mode and CA, or `None` if TLS is disabled. It presents `identity` to servers
+    /// that request a client certificate.
+    pub fn client_config(
+        &self,
+        identity: Option<&ClientCertificate<'_>>,
+    ) -> Result<Option<ClientConfig>, Fault> {
+        let identity = identity.map(ClientCertificate::chain_and_key).transpose()?;
         let roots = match self.mode {
-            TlsMode::Disable if own.is_some() => return Err(certificate_needs_tls()),
+            TlsMode::Disable if identity.is_some() => return Err(certificate_needs_tls()),
             TlsMode::Disable => return Ok(None),
-            TlsMode::VerifyFull => return client_config_as(self.ca.certificates()?, own).map(Some),
+            TlsMode::VerifyFull => return client_config_as(self.ca.certificates()?, identity).map(Some),
             TlsMode::VerifyCa => Some(root_store(self.ca.certificates()?)?),
             TlsMode::Require => None,
         };
-        let mut config = build_config(RootCertStore::empty(), own)?;
+        let mut config = build_config(RootCertStore::empty(), identity)?;
         let algorithms = config.crypto_provider().signature_verification_algorithms;
         config.dangerous().set_certificate_verifier(Arc::new(AnyHostVerifier { roots, algorithms }));
         Ok(Some(config))
     }
 
-    /// The notice that checks give if the server is not authenticated.
+    /// Returns a preflight notice if the server is not authenticated.
     pub fn unverified_notice(&self) -> Option<PreflightIssue> {
         (self.mode == TlsMode::Require).then(|| {
             PreflightIssue::notice(
@@ -135,12 +139,15 @@ impl TlsMode {
 impl TrustedCa {
     /// Reads `ca_file` and `ca_cert`.
     pub fn read(params: Params<'_>) -> Result<Self, ParamError> {
-        let invalid = |reason: String| ParamError::invalid(CA_CERT.name, reason);
         match (params.text(CA_FILE.name)?, params.text(CA_CERT.name)?) {
             (None, None) => Ok(Self::System),
             (Some(file), None) => Ok(Self::File(file.into())),
-            (None, Some(pem)) => parse_pasted_pem(pem).map(Self::Inline).map_err(invalid),
-            (Some(_), Some(_)) => Err(invalid("give either `ca_cert` or `ca_file`, not both".into())),
+            (None, Some(pem)) => parse_pasted_pem(pem)
+                .map(Self::Inline)
+                .map_err(|error| ParamError::invalid(CA_CERT.name, error)),
+            (Some(_), Some(_)) => {
+                Err(ParamError::invalid(CA_CERT.name, "give either `ca_cert` or `ca_file`, not both"))
+            }
         }
     }
 
@@ -201,14 +208,14 @@ pub fn trusted(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, F
         if let Some(file) = &Outbound::installed().ca_file {
             found.extend(trusted(Some(file))?);
         }
-        let none = "this system has no certificates of authorities: give `ca_file`";
+        let none = "this system has no CA certificates: give `ca_file`";
         return if found.is_empty() { Err(Fault::permanent(none)) } else { Ok(found) };
     };
     let unusable =
-        |why: String| Fault::permanent(format!("cannot use `ca_file` `{}`: {why}", file.display()));
+        |reason: String| Fault::permanent(format!("cannot use `ca_file` `{}`: {reason}", file.display()));
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let found = read.map_err(|error| unusable(error.to_string()))?;
-    if found.is_empty() { Err(unusable("there is no certificate in it".into())) } else { Ok(found) }
+    if found.is_empty() { Err(unusable("it contains no certificate".into())) } else { Ok(found) }
 }
 
 /// Fully verified TLS that trusts the CAs of `ca_file`, or else the system's and the node's.
@@ -219,26 +226,26 @@ pub fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig, Fault> {
 /// Fully verified TLS that trusts `authorities`, with a client certificate if there is one.
 pub fn client_config_as(
     authorities: Vec<CertificateDer<'static>>,
-    own: Option<ClientIdentity>,
+    identity: Option<ClientIdentity>,
 ) -> Result<ClientConfig, Fault> {
-    build_config(root_store(authorities)?, own)
+    build_config(root_store(authorities)?, identity)
 }
 
 fn root_store(authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Fault> {
     let mut roots = RootCertStore::empty();
     let (added, refused) = roots.add_parsable_certificates(authorities);
     if added == 0 {
-        return Err(Fault::permanent(format!("none of {refused} certificates of authorities can be used")));
+        return Err(Fault::permanent(format!("none of the {refused} CA certificates can be used")));
     }
     Ok(roots)
 }
 
-fn build_config(roots: RootCertStore, own: Option<ClientIdentity>) -> Result<ClientConfig, Fault> {
+fn build_config(roots: RootCertStore, identity: Option<ClientIdentity>) -> Result<ClientConfig, Fault> {
     let config = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
         .with_safe_default_protocol_versions()
         .expect("the provider serves TLS 1.2 and 1.3")
         .with_root_certificates(roots);
-    match own {
+    match identity {
         Some((chain, key)) => config
             .with_client_auth_cert(chain, key)
             .map_err(|error| Fault::permanent(format!("the client certificate cannot be used: {error}"))),
@@ -246,33 +253,40 @@ fn build_config(roots: RootCertStore, own: Option<ClientIdentity>) -> Result<Cli
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum PastedPemError {
+    #[error("it contains a private key, and parameters are not secret: give only the CA's certificate")]
+    PrivateKey,
+    #[error("certificate {number} is incomplete or damaged")]
+    Damaged { number: usize },
+    #[error("it has no `-----BEGIN CERTIFICATE-----`: give the PEM text, or a path as `ca_file`")]
+    NoCertificate,
+}
+
 /// Parses certificates whose line breaks may have been indented, folded into spaces or escaped on their way into a
 /// declaration. Errors never quote the text, which could be a secret pasted by mistake.
-fn parse_pasted_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn parse_pasted_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, PastedPemError> {
     const BEGIN: &str = "-----BEGINCERTIFICATE-----";
     const END: &str = "-----ENDCERTIFICATE-----";
     let text: String = text.replace("\\n", "").replace("\\r", "").split_whitespace().collect();
     if text.contains("PRIVATEKEY") {
-        return Err(
-            "it contains a private key, and parameters are not secret: give only the CA's certificate".into(),
-        );
+        return Err(PastedPemError::PrivateKey);
     }
     let parse = |(number, section): (usize, &str)| {
         let der = section.split_once(END).and_then(|(body, _)| BASE64.decode(body).ok());
         der.map(CertificateDer::from)
             .filter(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok())
-            .ok_or_else(|| format!("certificate {number} is incomplete or damaged"))
+            .ok_or(PastedPemError::Damaged { number })
     };
     let certificates: Vec<_> = text.split(BEGIN).enumerate().skip(1).map(parse).collect::<Result<_, _>>()?;
     if certificates.is_empty() {
-        return Err(
-            "it has no `-----BEGIN CERTIFICATE-----`: give the PEM text, or a path as `ca_file`".into()
-        );
+        return Err(PastedPemError::NoCertificate);
     }
     Ok(certificates)
 }
 
-/// Ignores the host name. It checks the chain if there are `roots`, and always that the server holds the certificate's key.
+/// Ignores the host name. It checks the chain if there are `roots`, and always that the server holds the certificate's
+/// key.
 #[derive(Debug)]
 struct AnyHostVerifier {
     roots: Option<RootCertStore>,

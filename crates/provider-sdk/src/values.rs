@@ -6,13 +6,14 @@ use crate::{
     Capabilities, Fault, InstallRequest, Login, Origin, Provider, RetireRequest,
     params::{Form, Param, ParamError, Params},
     provider::unknown_password,
+    target::StrategyError,
 };
 
 pub const VALUE: Param = Param::default(
     "value",
     Form::OneOf(&["generated", "issued"]),
     "generated",
-    "who makes a value: Revolve (`install`), or the target (`issue` and `list`)",
+    "who creates a value: Revolve (`install`), or the target (`issue` and `list`)",
 );
 pub const OVERLAP: Param = Param::default(
     "overlap",
@@ -26,7 +27,7 @@ pub const DATABASE: Param = Param::optional("database", Form::Text, "database fo
 #[derive(Clone, Copy, Debug)]
 pub struct Values {
     pub origin: Origin,
-    /// Whether an account has several at a time.
+    /// Whether an account can have several valid values at the same time.
     pub has_many: bool,
 }
 
@@ -41,19 +42,17 @@ impl Values {
         if self.origin == Origin::Generated || target.break_glass_roles.is_empty() {
             return Ok(());
         }
-        let reason =
-            "a target that issues its values lends no users: say `value: generated`, or leave them out";
+        let reason = "a target that issues its own values cannot create temporary users: set `value: generated`, or remove the roles";
         Err(ParamError::invalid("breakGlassRoles", reason))
     }
 
-    pub fn supports(self, strategy: &Strategy) -> Result<(), String> {
+    pub fn supports(self, strategy: &Strategy) -> Result<(), StrategyError> {
         match strategy {
             Strategy::Overlapping { .. } if self.has_many => Ok(()),
-            Strategy::Overlapping { .. } => {
-                Err("an account of this target has one value: use single-user or alternating-users, or declare `overlap: many`".into())
-            }
+            Strategy::Overlapping { .. } => Err(StrategyError::NeedsOverlapMany),
             Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } if self.has_many => {
-                Err("an account of this target has several values at a time: use overlapping".into())
+                let reason = "an account of this target has several values at a time";
+                Err(StrategyError::NeedsOverlapping { reason })
             }
             Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } => Ok(()),
         }
@@ -63,7 +62,8 @@ impl Values {
         Capabilities { origin: self.origin, tells_sessions_apart: self.has_many, ends_by_itself: true }
     }
 
-    /// Where an account has one value, another one takes the place of the unknown, and is ended.
+    /// Revokes an unknown value by overwriting it with `stand_in` and retiring that. This only works if an account has
+    /// a single value.
     pub async fn close_user(self, provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
         if self.has_many {
             return Err(unknown_password());
@@ -72,10 +72,10 @@ impl Values {
         provider.retire(&RetireRequest { login: stand_in, survivor: None }).await
     }
 
-    /// Why there is nothing to end, where a newer value has taken the place of the old.
-    pub fn replaced(self, ending: &RetireRequest<'_>) -> Option<String> {
-        let name = &ending.login.principal;
-        let is_same = ending.survivor.is_some_and(|survivor| survivor.principal == *name);
+    /// Returns a note if there is nothing to retire because a newer value has overwritten the old one.
+    pub fn replaced(self, request: &RetireRequest<'_>) -> Option<String> {
+        let name = &request.login.principal;
+        let is_same = request.survivor.is_some_and(|survivor| survivor.principal == *name);
         (is_same && !self.has_many).then(|| format!("`{name}` has one value, and it is a newer one"))
     }
 }

@@ -1,5 +1,5 @@
-//! The address in a secret. One that Revolve created follows the target. One that existed before keeps its own, because applications
-//! may reach the target through a pooler or use another database.
+//! The address keys of a secret. In a secret that Revolve created, they follow the target. A secret that existed before
+//! keeps its own address, because applications may reach the target through a pooler or use another database.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 use super::{Bundle, fields};
 use crate::{Address, Fault};
 
-/// The key in which a secret lists its kept address keys, separated by commas. The secret itself remembers this, so that it also
-/// holds after a restore or when another credential takes the secret over.
+/// The key under which a secret lists its kept address keys, separated by commas. The list is stored in the secret so
+/// that it survives a restore, and still applies when another credential takes the secret over.
 pub(super) const KEPT_KEYS: &str = "revolve_keeps";
 
 /// The target's parameters that declare an address key for consumers.
@@ -24,9 +24,9 @@ const QUOTED_BYTES: usize = 253;
 /// Where the value of an address key comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddressSource {
-    /// It was declared for consumers, and replaces what a secret has.
+    /// The target declares the value for consumers, and it overrides the secret's.
     Declared,
-    /// It is the secret's own; `None` if the key stays absent.
+    /// The secret keeps its own value. `None` if the key stays absent.
     Kept(Option<Value>),
 }
 
@@ -36,18 +36,19 @@ pub(super) fn declared_in(target: &Target) -> BTreeMap<&'static str, AddressSour
 }
 
 impl Bundle {
-    /// The bundle as it is written to a secret that now holds `held`: with the address that the secret keeps, in templates too.
-    pub fn keeping_address_of(&self, held: Option<&SecretString>) -> Result<Self, Fault> {
-        let (held, mut bundle) = (fields(held), self.clone());
+    /// Returns the bundle to write over the secret `stored`. It uses the address that the secret keeps, also in
+    /// templates.
+    pub fn keeping_address_of(&self, stored: Option<&SecretString>) -> Result<Self, Fault> {
+        let (stored, mut bundle) = (fields(stored), self.clone());
         for (key, _) in self.target_address() {
-            if owns(&held, key) && !self.is_declared(key) {
-                bundle.address_sources.insert(key, AddressSource::Kept(held.get(key).cloned()));
+            if owns(&stored, key) && !self.is_declared(key) {
+                bundle.address_sources.insert(key, AddressSource::Kept(stored.get(key).cloned()));
             }
         }
         bundle.fill_keys(&self.templates, &[]).map_err(Fault::rejected)
     }
 
-    /// The same without the kept values, for a store that removes every key of a bundle that is taken back.
+    /// Drops the kept values, for a store that removes every key of a bundle on rollback.
     pub fn without_kept_values(mut self) -> Self {
         for source in self.address_sources.values_mut() {
             if let AddressSource::Kept(value) = source {
@@ -57,15 +58,16 @@ impl Bundle {
         self
     }
 
-    /// Describes where the secret's own address differs from the target's, and which of the two a rotation leaves there.
-    pub fn address_notices(&self, held: Option<&SecretString>) -> Vec<String> {
-        let held = fields(held);
+    /// Describes where the secret's own address differs from the target's, and which of the two a rotation leaves
+    /// there.
+    pub fn address_notices(&self, stored: Option<&SecretString>) -> Vec<String> {
+        let stored = fields(stored);
         let (mut kept, mut notices) = (Vec::new(), Vec::new());
         for (key, ours) in self.target_address() {
-            let (Some(theirs), Some(ours)) = (held.get(key).map(text), ours.as_ref().map(text)) else {
+            let (Some(theirs), Some(ours)) = (stored.get(key).map(text), ours.as_ref().map(text)) else {
                 continue;
             };
-            if !owns(&held, key) || theirs == ours {
+            if !owns(&stored, key) || theirs == ours {
                 continue;
             }
             let theirs = quoted(&theirs);
@@ -110,13 +112,14 @@ impl Bundle {
 }
 
 /// Whether an address key belongs to the secret, not to Revolve.
-fn owns(held: &Map<String, Value>, key: &str) -> bool {
-    if let Some(listed) = held.get(KEPT_KEYS).and_then(Value::as_str) {
+fn owns(stored: &Map<String, Value>, key: &str) -> bool {
+    if let Some(listed) = stored.get(KEPT_KEYS).and_then(Value::as_str) {
         return listed.split(',').any(|listed| listed.trim() == key);
     }
-    let has = |key: &str| held.get(key).is_some_and(|value| !value.is_null() && value.as_str() != Some(""));
+    let has = |key: &str| stored.get(key).is_some_and(|value| !value.is_null() && value.as_str() != Some(""));
     let is_written_by_revolve = has("credential") && has("version");
-    // With a host, the address is complete: the target's port or database would override the application's defaults.
+    // An address with a host counts as complete: adding the target's port or database would override the
+    // application's defaults.
     !is_written_by_revolve && (has(key) || has("host"))
 }
 
@@ -124,7 +127,7 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Anything but a plain name could be a URL with a password in it.
+/// Quotes a value if it is a plain name. Anything else could be a URL that contains a password.
 fn quoted(value: &str) -> String {
     let is_plain =
         value.len() <= QUOTED_BYTES && value.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));

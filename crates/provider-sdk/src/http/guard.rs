@@ -1,5 +1,6 @@
-//! Guards against server-side request forgery. Untrusted URLs may only lead to public addresses and to networks that the
-//! node's settings allow: this machine, its neighbours and its cloud trust the node more than a stranger.
+//! Guards against server-side request forgery. Untrusted URLs may only lead to public addresses and to networks that
+//! the node's settings allow, because the local host, its network and the cloud's metadata services trust the node
+//! more than an outside client.
 
 use std::{
     fmt,
@@ -10,17 +11,19 @@ use std::{
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use serde::Deserialize;
 
+use super::UrlError;
+
 /// A CIDR block such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Network {
-    /// As IPv6, where an IPv4 address is mapped.
+    /// The network address as IPv6. An IPv4 address is stored in its IPv6-mapped form.
     first: u128,
     /// Prefix length.
     bits: u32,
 }
 
-/// Public addresses, and those of some networks.
+/// The addresses that a guarded client may connect to: all public ones, plus the allowed networks.
 #[derive(Clone, Debug, Default)]
 pub struct Reach {
     allowed: Vec<Network>,
@@ -30,7 +33,15 @@ pub struct Reach {
 #[error("`{0}` is not a network such as `10.0.0.0/8` or `fd00::/8`")]
 pub struct NetworkError(String);
 
-/// What is not public of IPv4: RFC 6890 and its successors, multicast, and the servers by which Azure speaks to its machines.
+/// A host has only addresses that a guarded client may not connect to.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{} is not a public address: if that is intended, allow it in every node's settings (`[webhooks] allow`)",
+    join_addresses(.0)
+)]
+pub struct NonPublicAddressError(Vec<IpAddr>);
+
+/// IPv4 ranges that are not public: RFC 6890 and its successors, multicast, and Azure's platform address.
 const NOT_PUBLIC_V4: [(Ipv4Addr, u32); 16] = [
     (Ipv4Addr::new(0, 0, 0, 0), 8),
     (Ipv4Addr::new(10, 0, 0, 0), 8),
@@ -50,9 +61,9 @@ const NOT_PUBLIC_V4: [(Ipv4Addr, u32); 16] = [
     (Ipv4Addr::new(240, 0, 0, 0), 4),
 ];
 
-/// All public addresses of IPv6 begin like this, but for those below.
+/// The range of all public IPv6 addresses, apart from the exceptions below.
 const GLOBAL_V6: (Ipv6Addr, u32) = (Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3);
-/// Protocol assignments with Teredo, documentation, and 6to4, which leads to an IPv4 address.
+/// Protocol assignments including Teredo, documentation ranges, and 6to4, which leads to an IPv4 address.
 const NOT_PUBLIC_V6: [(Ipv6Addr, u32); 4] = [
     (Ipv6Addr::new(0x2001, 0, 0, 0, 0, 0, 0, 0), 23),
     (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0), 32),
@@ -77,27 +88,32 @@ impl Reach {
         is_public(address) || self.allowed.iter().any(|network| network.contains(address))
     }
 
-    /// Refuses the host of a URL that is an address beyond reach. A name is checked when it is looked up.
-    pub fn check_host(&self, host: &str) -> Result<(), String> {
+    /// Rejects a host that is an IP literal and is not allowed. A host name is checked when it is resolved.
+    pub fn check_host(&self, host: &str) -> Result<(), NonPublicAddressError> {
         match host.trim_matches(['[', ']']).parse() {
-            Ok(address) if !self.allows(address) => Err(beyond(&[address])),
+            Ok(address) if !self.allows(address) => Err(NonPublicAddressError(vec![address])),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    /// Keeps the addresses of a name that are within reach, and refuses a name that has only others.
-    pub(super) fn within(&self, found: Vec<IpAddr>) -> Result<Vec<IpAddr>, String> {
-        let (within, outside): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(|address| self.allows(*address));
-        if within.is_empty() && !outside.is_empty() { Err(beyond(&outside)) } else { Ok(within) }
+    /// Keeps the allowed addresses of a resolved name. Fails if the name has only forbidden ones.
+    pub(super) fn within(&self, resolved: Vec<IpAddr>) -> Result<Vec<IpAddr>, NonPublicAddressError> {
+        let (allowed, forbidden): (Vec<_>, Vec<_>) =
+            resolved.into_iter().partition(|address| self.allows(*address));
+        if allowed.is_empty() && !forbidden.is_empty() {
+            Err(NonPublicAddressError(forbidden))
+        } else {
+            Ok(allowed)
+        }
     }
 
-    /// Refuses a URL that this client would send nothing to.
-    pub fn check_url(&self, url: &str) -> Result<(), String> {
+    /// Rejects a URL to which a guarded client would not send a request.
+    pub fn check_url(&self, url: &str) -> Result<(), UrlError> {
         super::check_url(url)?;
         // Parse it as the client will: `127.1` is an address too.
-        let read = reqwest::Url::parse(url).map_err(|error| format!("it is not a URL: {error}"))?;
-        self.check_host(read.host_str().unwrap_or_default())
+        let parsed =
+            reqwest::Url::parse(url).map_err(|error| UrlError::Malformed { reason: error.to_string() })?;
+        Ok(self.check_host(parsed.host_str().unwrap_or_default())?)
     }
 }
 
@@ -106,17 +122,14 @@ impl Resolve for Reach {
         let reach = self.clone();
         Box::pin(async move {
             let found = tokio::net::lookup_host((name.as_str(), 0)).await?.map(|address| address.ip());
-            let within = reach.within(found.collect())?;
-            Ok(Box::new(within.into_iter().map(|address| SocketAddr::new(address, 0))) as Addrs)
+            let allowed = reach.within(found.collect())?;
+            Ok(Box::new(allowed.into_iter().map(|address| SocketAddr::new(address, 0))) as Addrs)
         })
     }
 }
 
-fn beyond(addresses: &[IpAddr]) -> String {
-    let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    format!(
-        "{addresses} is no public address: where that is meant, allow it in every node's settings (`[webhooks] allow`)"
-    )
+fn join_addresses(addresses: &[IpAddr]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn is_public(address: IpAddr) -> bool {
@@ -165,12 +178,12 @@ impl FromStr for Network {
     type Err = NetworkError;
 
     fn from_str(text: &str) -> Result<Self, NetworkError> {
-        let wrong = || NetworkError(text.to_owned());
+        let invalid = || NetworkError(text.to_owned());
         let (first, bits) = text.split_once('/').map_or((text, None), |(first, bits)| (first, Some(bits)));
-        let first: IpAddr = first.parse().map_err(|_| wrong())?;
-        let longest = if first.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Ok(longest), |bits| bits.parse().map_err(|_| wrong()))?;
-        if bits > longest { Err(wrong()) } else { Ok(Self::new(first, bits)) }
+        let first: IpAddr = first.parse().map_err(|_| invalid())?;
+        let max_bits = if first.is_ipv4() { 32 } else { 128 };
+        let bits = bits.map_or(Ok(max_bits), |bits| bits.parse().map_err(|_| invalid()))?;
+        if bits > max_bits { Err(invalid()) } else { Ok(Self::new(first, bits)) }
     }
 }
 
@@ -202,7 +215,7 @@ mod tests {
     use crate::http::Http;
 
     #[test]
-    fn only_public_addresses_are_within_reach() {
+    fn only_public_addresses_are_allowed_by_default() {
         for inside in [
             "0.0.0.0",
             "10.1.2.3",
@@ -239,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_are_allowed_by_name_of_their_first_address() {
+    fn networks_are_allowed_in_cidr_notation() {
         let reach = |text: &str| Reach::new(vec![text.parse().unwrap()]);
         let allows = |reach: &Reach, address: &str| reach.allows(address.parse().unwrap());
         let private = reach("10.0.0.0/8");
@@ -256,19 +269,19 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_found_however_it_is_written() {
+    fn a_private_address_is_rejected_in_any_notation() {
         let reach = Reach::default();
         for url in
             ["https://127.0.0.1/", "https://127.1/", "https://2130706433/x", "https://[::ffff:7f00:1]:8443"]
         {
-            assert!(reach.check_url(url).unwrap_err().contains("no public address"), "{url}");
+            assert!(reach.check_url(url).unwrap_err().to_string().contains("not a public address"), "{url}");
         }
         assert_eq!(reach.check_url("https://partner.example/hook?key=1"), Ok(()));
-        assert!(reach.check_url("http://partner.example/hook").unwrap_err().contains("in the clear"));
+        assert_eq!(reach.check_url("http://partner.example/hook"), Err(UrlError::Plaintext));
     }
 
     #[tokio::test]
-    async fn nothing_connects_to_this_machine_unless_it_is_allowed() {
+    async fn a_guarded_client_connects_to_loopback_only_if_allowed() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let within = Duration::from_secs(10);
@@ -276,13 +289,13 @@ mod tests {
         for host in ["127.0.0.1", "localhost"] {
             let request = http.request(Method::GET, &format!("http://{host}:{port}/"));
             let fault = http.send(request).await.err().unwrap();
-            assert!(fault.message.contains("is no public address"), "{host}: {fault}");
+            assert!(fault.message.contains("is not a public address"), "{host}: {fault}");
         }
         let allowed = Http::guarded(Reach::new(vec!["127.0.0.0/8".parse().unwrap()]), within).unwrap();
         let request = allowed.request(Method::GET, &format!("http://localhost:{port}/"));
         tokio::select! {
             accepted = listener.accept() => drop(accepted.unwrap()),
-            sent = allowed.send(request) => panic!("nobody has answered: {:?}", sent.err()),
+            sent = allowed.send(request) => panic!("the request ended before the connection was accepted: {:?}", sent.err()),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Sends requests through a proxy's tunnels. reqwest would hand the proxy a name, which it may resolve to another address
-//! than the one that the guard has checked.
+//! Sends requests through a proxy's tunnels. reqwest's own proxy support would pass the host name to the proxy, which
+//! could resolve it to a different address from the one that the guard checked.
 
 use std::{
     error::Error as _,
@@ -42,24 +42,24 @@ impl Proxied {
         proxy: Arc<Proxy>,
         tls: Arc<ClientConfig>,
         reach: Option<Arc<Reach>>,
-        within: Duration,
+        time_limit: Duration,
     ) -> Self {
-        // Tunnels give up before the request does, so that the error names the proxy.
-        let tunnels = Tunnels { proxy: Arc::clone(&proxy), reach, within: within * 3 / 4 };
+        // Tunnels time out before the request does, so that the error names the proxy.
+        let tunnels = Tunnels { proxy: Arc::clone(&proxy), reach, within: time_limit * 3 / 4 };
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(KEPT_FOR)
             .pool_max_idle_per_host(1)
             .build(HttpsConnector::from((tunnels, tls)));
-        Self { client, proxy, within }
+        Self { client, proxy, within: time_limit }
     }
 
     pub(super) fn carries(&self, url: &Url) -> bool {
         url.scheme() == "https" && url.host_str().is_some_and(|host| self.proxy.carries(host))
     }
 
-    pub(super) async fn exchange(&self, request: Request, longest: usize) -> Result<Answer, Fault> {
-        let within = request.timeout().copied().unwrap_or(self.within);
+    pub(super) async fn exchange(&self, request: Request, max_bytes: usize) -> Result<Answer, Fault> {
+        let time_limit = request.timeout().copied().unwrap_or(self.within);
         let mut request =
             http::Request::<Body>::try_from(request).map_err(|error| Fault::unreachable(chain(&error)))?;
         for (name, value) in [(header::USER_AGENT, USER_AGENT), (header::ACCEPT, "*/*")] {
@@ -67,10 +67,10 @@ impl Proxied {
         }
         let exchange = async {
             let response = self.client.request(request).await.map_err(|error| fault(&error))?;
-            read(Response::from(response.map(Body::wrap)), longest).await
+            read(Response::from(response.map(Body::wrap)), max_bytes).await
         };
-        let late = |_| Err(Fault::lost("no answer in time, through the proxy"));
-        timeout(within, exchange).await.unwrap_or_else(late)
+        let timed_out = |_| Err(Fault::lost("the request through the proxy timed out"));
+        timeout(time_limit, exchange).await.unwrap_or_else(timed_out)
     }
 }
 
@@ -79,9 +79,9 @@ fn fault(error: &Error) -> Fault {
         return fault.clone();
     }
     if error.is_connect() {
-        return Fault::unreachable(with_causes("no connection through the proxy", error));
+        return Fault::unreachable(with_causes("failed to connect through the proxy", error));
     }
-    Fault::lost(with_causes("the connection through the proxy was lost before the answer", error))
+    Fault::lost(with_causes("the connection through the proxy was lost before the response", error))
 }
 
 impl tower::Service<Uri> for Tunnels {

@@ -1,7 +1,8 @@
-//! An HTTP proxy, which opens tunnels by CONNECT (RFC 9110 section 9.3.6). It carries only TLS, so it never sees a secret.
+//! Opens tunnels through an HTTP proxy with CONNECT (RFC 9110 section 9.3.6). Only TLS is tunnelled, so the proxy
+//! never sees a secret.
 
 use std::{
-    env, fs,
+    env, fs, io,
     net::IpAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -21,12 +22,12 @@ use zeroize::Zeroizing;
 use super::guard::Reach;
 use crate::{Fault, network::is_loopback};
 
-/// Longest answer to CONNECT, in bytes.
+/// Maximum size of the response to CONNECT, in bytes.
 const LONGEST_HEAD: usize = 16 << 10;
 const MOST_HEADERS: usize = 100;
-/// Addresses of one name that are tried.
+/// Maximum number of addresses that are tried for one name.
 const MOST_ADDRESSES: usize = 4;
-/// How long a name is looked up that the proxy may resolve: the node may have no DNS for it at all.
+/// DNS timeout for a name that the proxy resolves itself. The node may be unable to resolve the name at all.
 const LOOKED_UP_WITHIN: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -34,10 +35,33 @@ pub struct Proxy {
     matcher: Matcher,
     /// A user, and the file with its password. The file is read for each tunnel, so the password can be rotated.
     login: Option<(String, PathBuf)>,
-    /// Whether it is given untrusted names, instead of the addresses that were checked.
+    /// Whether the proxy receives untrusted host names instead of the addresses that were checked.
     resolves_names: bool,
-    /// What its user calls the list of exceptions.
+    /// The name of the setting that lists the exceptions, for error messages.
     exceptions: &'static str,
+}
+
+/// Why a tunnel could not be opened. Each message completes a sentence that begins with "the proxy HOST:PORT".
+#[derive(Debug, thiserror::Error)]
+enum TunnelError {
+    #[error("cannot reach this host's loopback addresses: list the host in `{setting}`")]
+    Loopback { setting: &'static str },
+    #[error("did not open a tunnel to {destination} within {} ms", .time_limit.as_millis())]
+    Timeout { destination: String, time_limit: Duration },
+    #[error("cannot be used: its address must begin with `http://`")]
+    UnsupportedScheme,
+    #[error("was not contacted: {0}")]
+    PasswordFile(Fault),
+    #[error("cannot be reached: {0}")]
+    Connect(io::Error),
+    #[error("sent no valid response: {0}")]
+    InvalidResponse(io::Error),
+    #[error("responded with HTTP {status}: check its user and password")]
+    Unauthorized { status: u16 },
+    #[error(
+        "responded with HTTP {status} for {destination}: allow that at the proxy{advice}, or list the host in `{setting}`"
+    )]
+    Rejected { status: u16, destination: String, advice: &'static str, setting: &'static str },
 }
 
 impl Proxy {
@@ -46,7 +70,7 @@ impl Proxy {
         const FORM: &str = "write `http://HOST:PORT`";
         let url = Url::parse(url).map_err(|_| FORM)?;
         if !url.username().is_empty() || url.password().is_some() {
-            return Err("it carries a user: give `proxy_user` and `proxy_password_file` instead");
+            return Err("it contains credentials: give `proxy_user` and `proxy_password_file` instead");
         }
         let is_bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
         if url.scheme() != "http" || !is_bare || url.as_str().parse::<Uri>().is_err() {
@@ -57,7 +81,7 @@ impl Proxy {
         Ok(Self { matcher, login: None, resolves_names: false, exceptions: "outbound.no_proxy" })
     }
 
-    /// As `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY` say, in upper or lower case.
+    /// Reads `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case.
     #[must_use]
     pub fn from_environment() -> Self {
         Self::except_no_proxy(variable(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]))
@@ -93,39 +117,42 @@ impl Proxy {
         self.login.as_ref().map_or(Ok(()), |(user, file)| basic(user, file).map(drop))
     }
 
-    /// Whether TLS to `host` goes through it.
+    /// Whether TLS connections to `host` go through the proxy.
     #[must_use]
     pub fn carries(&self, host: &str) -> bool {
         self.route(host).is_some()
     }
 
-    /// Opens a tunnel to a host that it [carries](Self::carries). With `reach`, that is to an address which was checked.
+    /// Opens a tunnel to a host that the proxy [handles](Self::carries). With `reach`, the destination is checked
+    /// first.
     pub async fn tunnel(
         &self,
         host: &str,
         port: u16,
         reach: Option<&Reach>,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<TcpStream, Fault> {
-        let route = self.route(host).ok_or_else(|| Fault::permanent("no proxy leads there"))?;
+        let route =
+            self.route(host).ok_or_else(|| Fault::permanent("no proxy is configured for this host"))?;
         let hosts = match reach {
             Some(reach) => self.checked(unbracketed(host), reach, &route).await?,
             None => vec![bracketed(host)],
         };
-        // An address that never answers leaves time for the others.
-        let within = within / u32::try_from(hosts.len().max(1)).unwrap_or(1);
-        let mut why =
-            format!("cannot reach this machine's own addresses: list the host in `{}`", self.exceptions);
+        // Split the time, so that an unresponsive address leaves some for the others.
+        let time_limit = time_limit / u32::try_from(hosts.len().max(1)).unwrap_or(1);
+        let mut last_error = TunnelError::Loopback { setting: self.exceptions };
         for host in hosts {
-            match timeout(within, self.connect(&route, &format!("{host}:{port}"), reach.is_some())).await {
+            let destination = format!("{host}:{port}");
+            let result = timeout(time_limit, self.connect(&route, &destination, reach.is_some())).await;
+            match result {
                 Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(failure)) => why = failure,
-                Err(_) => why = format!("opens no tunnel to {host}:{port} within {} ms", within.as_millis()),
+                Ok(Err(error)) => last_error = error,
+                Err(_) => last_error = TunnelError::Timeout { destination, time_limit },
             }
         }
-        // Not the whole authority: it holds the rest of a password that has an unescaped `@`.
+        // Do not print the whole authority: if the password has an unescaped `@`, it contains the rest of the password.
         let (name, port) = (route.uri().host().unwrap_or_default(), route.uri().port_u16().unwrap_or(80));
-        Err(Fault::unreachable(format!("the proxy {name}:{port} {why}")))
+        Err(Fault::unreachable(format!("the proxy {name}:{port} {last_error}")))
     }
 
     fn route(&self, host: &str) -> Option<Intercept> {
@@ -133,9 +160,9 @@ impl Proxy {
         means_the_same(&route, host).then_some(route)
     }
 
-    /// What the proxy may be asked for in place of an untrusted `host`.
+    /// Checks an untrusted `host`, and returns the destinations that may be sent to the proxy for it.
     async fn checked(&self, host: &str, reach: &Reach, route: &Intercept) -> Result<Vec<String>, Fault> {
-        let refused = |why| Fault::unreachable(format!("no connection: {why}"));
+        let refused = |error| Fault::unreachable(format!("failed to connect: {error}"));
         if self.resolves_names {
             if let Ok(Ok(found)) = timeout(LOOKED_UP_WITHIN, look_up(host)).await {
                 // The proxy may choose any of them.
@@ -144,8 +171,10 @@ impl Proxy {
             return Ok(vec![bracketed(host)]);
         }
         let found = look_up(host).await.map_err(|error| {
-            let advice = "where only the proxy knows such names, set `outbound.proxy_resolves_names`";
-            refused(format!("this node cannot resolve `{host}` ({error}); {advice}"))
+            let advice = "if only the proxy can resolve such names, set `outbound.proxy_resolves_names`";
+            Fault::unreachable(format!(
+                "failed to connect: this node cannot resolve `{host}` ({error}); {advice}"
+            ))
         })?;
         let mut found = reach.within(found).map_err(refused)?;
         found.sort_by_key(IpAddr::is_ipv6);
@@ -153,63 +182,63 @@ impl Proxy {
         Ok(found.take(MOST_ADDRESSES).map(|address| bracketed(&address)).collect())
     }
 
-    /// The error goes on from "the proxy".
-    async fn connect(&self, route: &Intercept, to: &str, is_guarded: bool) -> Result<TcpStream, String> {
+    async fn connect(&self, route: &Intercept, to: &str, is_guarded: bool) -> Result<TcpStream, TunnelError> {
         let uri = route.uri();
         if uri.scheme_str() != Some("http") {
-            return Err("cannot be used: its address must begin with `http://`".to_owned());
+            return Err(TunnelError::UnsupportedScheme);
         }
         let mut request = Zeroizing::new(format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n"));
-        let given = route.basic_auth().and_then(|it| it.to_str().ok()).map(|it| it.to_owned().into());
-        let read = self.login.as_ref().map(|(user, file)| basic(user, file)).transpose();
-        if let Some(login) = read.map_err(|fault| format!("is not asked: {fault}"))?.or(given) {
+        let from_url = route.basic_auth().and_then(|it| it.to_str().ok()).map(|it| it.to_owned().into());
+        let from_file = self.login.as_ref().map(|(user, file)| basic(user, file)).transpose();
+        if let Some(login) = from_file.map_err(TunnelError::PasswordFile)?.or(from_url) {
             request.extend(["Proxy-Authorization: ", login.as_str(), "\r\n"]);
         }
         request.push_str("\r\n");
         let address = (unbracketed(uri.host().unwrap_or_default()), uri.port_u16().unwrap_or(80));
-        let connected = TcpStream::connect(address).await;
-        let mut stream = connected.map_err(|error| format!("cannot be reached: {error}"))?;
-        let asked = ask(&mut stream, request.as_bytes()).await;
-        match asked.map_err(|error| format!("gives no usable answer: {error}"))? {
+        let mut stream = TcpStream::connect(address).await.map_err(TunnelError::Connect)?;
+        let status = ask(&mut stream, request.as_bytes()).await.map_err(TunnelError::InvalidResponse)?;
+        match status {
             200..=299 => Ok(stream),
-            status @ (401 | 407) => Err(format!("answers HTTP {status}: check its user and password")),
-            status => {
-                let names = match is_guarded && !self.resolves_names {
+            401 | 407 => Err(TunnelError::Unauthorized { status }),
+            _ => {
+                let advice = match is_guarded && !self.resolves_names {
                     true => ", set `outbound.proxy_resolves_names` if it allows only names",
                     false => "",
                 };
-                let exceptions = self.exceptions;
-                Err(format!(
-                    "answers HTTP {status} for {to}: allow that at the proxy{names}, or list the host in `{exceptions}`"
-                ))
+                Err(TunnelError::Rejected {
+                    status,
+                    destination: to.to_owned(),
+                    advice,
+                    setting: self.exceptions,
+                })
             }
         }
     }
 }
 
 /// Sends CONNECT and returns the status.
-async fn ask(stream: &mut TcpStream, request: &[u8]) -> std::io::Result<u16> {
+async fn ask(stream: &mut TcpStream, request: &[u8]) -> io::Result<u16> {
     stream.set_nodelay(true)?;
     stream.write_all(request).await?;
-    // Byte by byte, because a mail server's greeting follows at once.
+    // Read byte by byte, because data from the tunnel, such as a mail server's greeting, may follow immediately.
     let mut head = Vec::new();
     while head.len() < LONGEST_HEAD {
         head.push(stream.read_u8().await?);
         if head.ends_with(b"\n") {
             let mut headers = [httparse::EMPTY_HEADER; MOST_HEADERS];
-            let mut answer = httparse::Response::new(&mut headers);
-            if answer.parse(&head).map_err(std::io::Error::other)?.is_complete() {
-                return Ok(answer.code.unwrap_or_default());
+            let mut response = httparse::Response::new(&mut headers);
+            if response.parse(&head).map_err(io::Error::other)?.is_complete() {
+                return Ok(response.code.unwrap_or_default());
             }
         }
     }
-    Err(std::io::Error::other("it is too long"))
+    Err(io::Error::other("it is too long"))
 }
 
 /// The value of `Proxy-Authorization` (RFC 7617).
 fn basic(user: &str, file: &Path) -> Result<Zeroizing<String>, Fault> {
     let unusable =
-        |why| Fault::permanent(format!("cannot use `proxy_password_file` `{}`: {why}", file.display()));
+        |reason| Fault::permanent(format!("cannot use `proxy_password_file` `{}`: {reason}", file.display()));
     let password = Zeroizing::new(fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?);
     let password = password.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
@@ -225,12 +254,13 @@ fn variable(names: &[&str]) -> String {
     names.iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty()).unwrap_or_default()
 }
 
-/// A proxy on another machine would take a loopback address for its own.
+/// Whether `host` means the same to the proxy as to this node. A remote proxy would take a loopback address for its
+/// own.
 fn means_the_same(route: &Intercept, host: &str) -> bool {
     !is_loopback(unbracketed(host)) || is_loopback(unbracketed(route.uri().host().unwrap_or_default()))
 }
 
-async fn look_up(host: &str) -> std::io::Result<Vec<IpAddr>> {
+async fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(tokio::net::lookup_host((host, 0)).await?.map(|address| address.ip().to_canonical()).collect())
 }
 
@@ -249,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exceptions_and_this_machine_are_reached_directly() {
+    fn exceptions_and_loopback_hosts_bypass_the_proxy() {
         let exceptions = ["corp.example", "*.svc", "10.0.0.0/8", "fd00::1"].map(String::from);
         let proxy = Proxy::new("http://proxy.example:3128", &exceptions).unwrap();
         for host in
@@ -264,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_another_form_is_refused_without_being_shown() {
+    fn an_invalid_proxy_url_is_rejected_without_being_quoted() {
         for url in
             ["proxy:3128", "https://proxy", "socks5://proxy", "http://proxy/a.pac", "http://u:hunter2@p"]
         {
@@ -272,14 +302,14 @@ mod tests {
         }
     }
 
-    /// Asks a proxy that says `answer` and then stays silent.
-    async fn tunnel(answer: Vec<u8>) -> Result<TcpStream, Fault> {
+    /// Opens a tunnel through a proxy that sends `response` and then stays silent.
+    async fn tunnel(response: Vec<u8>) -> Result<TcpStream, Fault> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = Proxy::new(&format!("http://{}", listener.local_addr().unwrap()), &[]).unwrap();
-        let within = Duration::from_millis(if answer.is_empty() { 50 } else { 60_000 });
+        let within = Duration::from_millis(if response.is_empty() { 50 } else { 60_000 });
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            stream.write_all(&answer).await.unwrap();
+            stream.write_all(&response).await.unwrap();
             std::future::pending().await
         };
         tokio::select! {
@@ -289,23 +319,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_follows_the_answer_stays_in_the_tunnel() {
+    async fn bytes_after_the_connect_response_stay_in_the_tunnel() {
         let mut stream = tunnel(b"HTTP/1.0 200 OK\r\nVia: x\r\n\r\n220".to_vec()).await.unwrap();
         assert_eq!(stream.read_u8().await.unwrap(), b'2');
     }
 
     #[tokio::test]
     async fn every_failure_names_the_proxy() {
-        for (answer, why) in [
+        for (response, expected) in [
             (b"HTTP/1.1 407 No\r\n\r\n".to_vec(), "check its user and password"),
             (b"HTTP/1.1 403 No\r\n\r\n".to_vec(), "HTTP 403 for localhost:25"),
-            (b"SSH-2.0\r\n".to_vec(), "no usable answer"),
+            (b"SSH-2.0\r\n".to_vec(), "no valid response"),
             (vec![b'H'; LONGEST_HEAD], "too long"),
-            (Vec::new(), "opens no tunnel"),
+            (Vec::new(), "did not open a tunnel"),
         ] {
-            let fault = tunnel(answer).await.unwrap_err();
+            let fault = tunnel(response).await.unwrap_err();
             assert!(
-                fault.message.starts_with("the proxy 127.0.0.1:") && fault.message.contains(why),
+                fault.message.starts_with("the proxy 127.0.0.1:") && fault.message.contains(expected),
                 "{fault}"
             );
             assert_eq!(fault.effect, crate::Effect::None);

@@ -10,9 +10,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::text::cut;
 
-/// Owners that are named.
+/// Maximum number of owners that are listed by name.
 const OWNERS: usize = 3;
-/// Longest subject, text of a note and detail, in bytes: one note fits every service.
+/// Maximum lengths of the subject, a note's text and a detail, in bytes. They let a single note fit every service.
 const SUBJECT: usize = 200;
 const TEXT: usize = 1_024;
 const FACT: usize = 800;
@@ -22,7 +22,7 @@ const FACT: usize = 800;
 pub struct Sender {
     /// See [`Message::cluster`].
     pub cluster: String,
-    /// What no other cluster has, not even a restored copy.
+    /// Bytes that no other cluster has, not even a restored copy. They go into the message id.
     pub unique: Vec<u8>,
     /// See [`Message::link`].
     pub link: Option<String>,
@@ -30,12 +30,12 @@ pub struct Sender {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The same when the message is sent again.
+    /// Stays the same when the message is resent.
     pub id: String,
     pub name: NotificationName,
-    /// Names the cluster for as long as it lives.
+    /// Identifies the cluster, and never changes.
     pub cluster: String,
-    /// Where people see all findings.
+    /// The URL of the page that lists all findings.
     pub link: Option<String>,
     pub at: Time,
     pub notes: Vec<Note>,
@@ -43,7 +43,7 @@ pub struct Message {
     pub over: Vec<String>,
 }
 
-/// One thing that needs a person. Everything in it is one line of plain text.
+/// A finding as it appears in a message. Every field is one line of plain text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
     /// Such as `grant-waiting`.
@@ -58,7 +58,7 @@ pub struct Note {
     pub since: Time,
     pub text: String,
     pub owners: Vec<String>,
-    /// The command that comes next; empty for none.
+    /// The suggested next command, or empty.
     pub next: String,
 }
 
@@ -81,8 +81,14 @@ impl From<&Finding> for Note {
 impl Message {
     /// Lists the findings in the order of [`Message::sort`].
     #[must_use]
-    pub fn new(row: &Notification, told: &[Finding], over: &[String], sender: &Sender, at: Time) -> Self {
-        let mut findings = told.to_vec();
+    pub fn new(
+        row: &Notification,
+        active: &[Finding],
+        resolved: &[String],
+        sender: &Sender,
+        at: Time,
+    ) -> Self {
+        let mut findings = active.to_vec();
         Self::sort(&mut findings);
         let mut hash = Sha256::new().chain_update(&sender.unique);
         hash.update(format!("\0{}\0{}\0{}\0", sender.cluster, row.name, row.since.0));
@@ -91,7 +97,7 @@ impl Message {
             let before = row.told.get(&key).or(row.recurrences.get(&key).map(|it| &it.changed));
             hash.update(format!("{key}\0{}\0{}\0", finding.since.0, before.map_or(0, |at| at.0)));
         }
-        over.iter().for_each(|key| hash.update(format!("{key}\0over\0")));
+        resolved.iter().for_each(|key| hash.update(format!("{key}\0over\0")));
         Self {
             id: id(hash),
             name: row.name.clone(),
@@ -99,16 +105,16 @@ impl Message {
             link: sender.link.clone(),
             at,
             notes: findings.iter().map(Note::from).collect(),
-            over: over.to_vec(),
+            over: resolved.to_vec(),
         }
     }
 
-    /// The most urgent first, grouped by cause.
+    /// Sorts the most severe findings first, and groups them by cause.
     pub fn sort(findings: &mut [Finding]) {
         findings.sort_by_cached_key(|it| (it.kind.severity(), it.kind, it.cause.clone()));
     }
 
-    /// The same without anything that people or other systems wrote, for a service that has refused it.
+    /// Removes all text that users or other systems wrote, for a service that has rejected the message.
     #[must_use]
     pub fn bare(mut self) -> Self {
         for note in &mut self.notes {
@@ -119,7 +125,7 @@ impl Message {
         self
     }
 
-    /// A message that only shows whether messages arrive.
+    /// Builds a message that tests delivery.
     #[must_use]
     pub fn test(name: &NotificationName, cluster: String, at: Time) -> Self {
         let object = format!("notification/{name}");
@@ -146,16 +152,16 @@ impl Message {
         }
     }
 
-    /// What it is about, in one line.
+    /// Returns a one-line summary.
     #[must_use]
     pub fn subject(&self) -> String {
         match &self.notes[..] {
             [one] => cut(&one.text, SUBJECT),
-            notes => format!("{} things need a person", notes.len()),
+            notes => format!("{} findings need attention", notes.len()),
         }
     }
 
-    /// Says how many notes follow the first `shown`, if there are any.
+    /// Returns a line that counts the notes after the first `shown`, if there are any.
     #[must_use]
     pub fn rest(&self, shown: usize) -> Option<String> {
         let rest = self.notes.len().checked_sub(shown).filter(|rest| *rest > 0)?;

@@ -40,19 +40,19 @@ fn finding(object: &str) -> Finding {
 #[test]
 fn a_message_lists_the_worst_first_and_groups_by_cause() {
     let of = |object: &str, kind, cause: &str| Finding { kind, cause: cause.into(), ..finding(object) };
-    let told = [
+    let findings = [
         of("1", Event::GrantWaiting, "a"),
         of("2", Event::RotationQuarantined, "b"),
         of("3", Event::RotationQuarantined, "c"),
         of("4", Event::RotationQuarantined, "b"),
     ];
-    let message = Message::new(&notification(), &told, &[], &Sender::default(), Time(10));
+    let message = Message::new(&notification(), &findings, &[], &Sender::default(), Time(10));
     let listed: Vec<_> = message.notes.iter().map(|note| (note.object.as_str(), note.severity)).collect();
     assert_eq!(listed, [("2", "critical"), ("4", "critical"), ("3", "critical"), ("1", "warning")]);
 }
 
 #[test]
-fn a_message_that_is_sent_again_has_the_same_id_and_another_one_has_not() {
+fn only_a_resent_message_has_the_same_id() {
     let mut row = notification();
     let id = |row: &Notification, object: &str, at: u64| {
         Message::new(row, &[finding(object)], &[], &Sender::default(), Time(at)).id

@@ -1,14 +1,15 @@
-//! Cuts text to the length that a service accepts.
+//! Truncates text to the length that a service accepts.
 
 const MARK: char = '…';
 
-/// One line of at most `bytes`, which ends in `…` if it was cut. Bytes bound characters too, however a service counts them.
+/// Returns one line of at most `bytes` bytes, ending in `…` if it was truncated. The byte limit also bounds the number
+/// of characters, however a service counts them.
 #[must_use]
 pub fn cut(text: &str, bytes: usize) -> String {
     cut_escaped(text, bytes, |_| None)
 }
 
-/// The same where `escape` replaces some characters. An escape is never cut.
+/// Like [`cut`], but `escape` replaces some characters. An escape sequence is never split.
 #[must_use]
 pub fn cut_escaped(text: &str, bytes: usize, escape: fn(char) -> Option<&'static str>) -> String {
     let (mut line, mut before_mark) = (String::new(), 0);

@@ -1,5 +1,5 @@
-//! The operations that only some targets have. A provider implements the traits that apply to it, and returns itself from the
-//! matching method of [`Provider`].
+//! The operations that only some targets have. A provider implements the traits that apply to it, and returns itself
+//! from the matching method of [`Provider`].
 
 use std::collections::BTreeSet;
 
@@ -38,30 +38,31 @@ pub trait TemporaryUsers: Send + Sync {
     /// Creates the user, or changes an existing one to match the description.
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault>;
 
-    /// Removes the user. What it owns goes to `role`.
+    /// Removes the user. Objects that it owns are reassigned to `role`.
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault>;
 
-    /// Lists why a temporary user cannot be given exactly these permissions. Changes nothing.
+    /// Lists the reasons why a temporary user cannot be given exactly these permissions. Changes nothing.
     async fn check_permissions(&self, _may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
-        Ok(vec![PreflightIssue::refused("this kind of target has no `may`: name a `role`")])
+        Ok(vec![PreflightIssue::refused("this kind of target does not support `may`: set `role` instead")])
     }
 
-    /// The right by which `role` reaches all data at the target, if it has one.
+    /// Returns the privilege that gives `role` access to all data at the target, if it has one.
     async fn right_to_all_data(&self, _role: &str) -> Result<Option<String>, Fault> {
         Ok(None)
     }
 }
 
-/// What a target reports about its users, sessions and rights. Nothing here changes the target. The default of each method says that
-/// the information is not available.
+/// Reads a target's users, sessions and privileges, without changing anything. The default of each method reports
+/// that the information is not available.
 #[async_trait]
 pub trait Inspector: Send + Sync {
-    /// The users that may log in, without the administrative user and the target's built-in ones.
+    /// Lists the users that may log in, except the administrative user and the target's built-in users.
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        Err(Fault::permanent("this kind of target does not tell its users"))
+        Err(Fault::permanent("this kind of target cannot list its users"))
     }
 
-    /// The open sessions at each server that responds. It is rejected if the target hides them from the administrative user.
+    /// Lists the open sessions at each server that responds. Fails if the target hides them from the administrative
+    /// user.
     async fn list_sessions(&self) -> Result<Option<Vec<Session>>, Fault> {
         Ok(None)
     }
@@ -71,28 +72,29 @@ pub trait Inspector: Send + Sync {
         Ok(None)
     }
 
-    /// What these users and roles may do. Names that do not exist are left out.
+    /// Returns the privileges of these users and roles. Names that do not exist are left out.
     async fn list_rights(&self, _names: &BTreeSet<String>) -> Result<Rights, Fault> {
         Ok(Rights::new())
     }
 
-    /// The data that a user may read and write, including through its roles and by default.
+    /// Returns the data that a user may read and write, including through its roles and default privileges.
     async fn granted_rights(&self, _principal: &str) -> Result<BTreeSet<Right>, Fault> {
         Ok(BTreeSet::new())
     }
 
-    /// The data that a user has accessed, at all places together. For a temporary user it is called after its sessions were closed
-    /// and before it is removed.
+    /// Returns the data that a user has accessed, summed over all places. For a temporary user, this is called after
+    /// its sessions were closed and before it is removed.
     async fn access_stats(&self, _principal: &str) -> Result<Usage, Fault> {
-        Ok(Usage::unmeasured("this kind of target does not tell what a login did"))
+        Ok(Usage::unmeasured("this kind of target does not report what a login did"))
     }
 
-    /// The same for a temporary user whose password only a gate had, joined with what that gate has recorded.
+    /// Like `access_stats`, for a temporary user whose password only a gate had. Adds what the gate has recorded.
     async fn access_stats_with_gate(&self, principal: &str, _gate: &GateEvidence) -> Result<Usage, Fault> {
         self.access_stats(principal).await
     }
 
-    /// Who has opened a session or run a statement with a login since `since`. Where sessions are short, it watches for about a second.
+    /// Returns the clients that have opened a session or run a statement with a login since `since`. If sessions are
+    /// short-lived, it watches the target for about a second.
     async fn logins_since(&self, _login: &Login, _since: Time) -> Result<LoginActivity, Fault> {
         Ok(LoginActivity::Unsupported)
     }
@@ -111,19 +113,20 @@ pub trait AccountControl: Send + Sync {
 /// A target that consists of several places, such as a primary, its replicas and a pooler.
 #[async_trait]
 pub trait Topology: Provider {
-    /// Discovers the places from the target itself. Those that cannot be reached are included.
+    /// Discovers the places by querying the target. Unreachable places are included.
     async fn places(&self) -> Result<Vec<Place>, Fault>;
 
     /// Attempts a login at each place, and returns the results by place. They may differ for a while after a change.
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)>;
 
-    /// Attempts a login at the address that consumers use. `None` if [`Provider::probe`] uses the same address. The name of the place
-    /// is empty if the address could not be determined.
+    /// Attempts a login at the address that consumers use. Returns `None` if [`Provider::probe`] uses the same address.
+    /// The name of the place is empty if the address could not be determined.
     async fn probe_for_consumers(&self, _login: &Login) -> Option<(String, Probe)> {
         None
     }
 
-    /// Like [`Provider::sever`], but only at the named places: elsewhere the user may already be in use with its next password.
+    /// Like [`Provider::sever`], but only at the named places. At the others, the user may already have sessions with
+    /// its next password.
     async fn sever_at(
         &self,
         request: &RetireRequest<'_>,
@@ -141,11 +144,11 @@ impl Inspector for Unsupported {}
 #[async_trait]
 impl KeyIssuer for Unsupported {
     async fn issue_key(&self, _: &str, _: &str) -> Result<Login, Fault> {
-        Err(Fault::permanent("this kind of target issues no values"))
+        Err(Fault::permanent("this kind of target does not issue keys"))
     }
 
     async fn list_keys(&self, _: &str) -> Result<Vec<String>, Fault> {
-        Err(Fault::permanent("this kind of target issues no values"))
+        Err(Fault::permanent("this kind of target does not issue keys"))
     }
 }
 
