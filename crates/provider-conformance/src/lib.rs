@@ -1,13 +1,16 @@
-//! A conformance test for every kind of target. It checks what rotations, revocations and grants rely on, against a real
-//! server with dedicated accounts. `revolve target test` runs it for `exec` and `http` targets.
+//! A conformance test for every kind of target. It checks what rotations, revocations and grants rely on, against a
+//! real server with dedicated accounts. `revolve target test` runs it for `exec` and `http` targets.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "every outcome but the wanted one is reported")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "every outcome but the expected one is reported")]
 
+mod error;
 mod trial_rotation;
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+pub use error::BoxError;
+use error::CheckError;
 use model::{
     process::attempt::{FailureClass, Step, StepOutcome},
     resource::{
@@ -24,11 +27,11 @@ use workers::steps::Tools;
 
 /// An account that no target has.
 const NOBODY: &str = "revolve_nobody_has_this_name";
-/// When to abandon an install, to imitate a node crash. Most installs finish before the last value.
+/// Delays after which an install is abandoned, to imitate a node crash. Most installs finish before the last one.
 const GIVEN_UP_AFTER_MS: [u64; 6] = [0, 1, 4, 12, 40, 120];
 
 pub struct ConformanceSuite<'a> {
-    /// The target as it is declared. Its break-glass roles are lent.
+    /// The declared target. If it has break-glass roles, temporary users are tested too.
     pub target: Target,
     pub access: Option<Material>,
     /// The accounts to rotate. They are left without a working login.
@@ -45,7 +48,7 @@ pub struct ConformanceSuite<'a> {
 /// A client that uses a login.
 #[async_trait]
 pub trait Application: Send + Sync {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String>;
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError>;
 }
 
 #[async_trait]
@@ -57,240 +60,248 @@ pub trait Session: Send {
 #[async_trait(?Send)]
 pub trait Outage {
     /// Stops the server abruptly.
-    async fn begin(&self) -> Result<(), String>;
+    async fn begin(&self) -> Result<(), BoxError>;
 
-    /// Starts it again with what it had, and returns once it answers.
-    async fn end(&self) -> Result<(), String>;
+    /// Restarts the server with its previous data, and returns once it responds.
+    async fn end(&self) -> Result<(), BoxError>;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// What is promised.
+    /// The property that was checked.
     pub check: &'static str,
     pub verdict: Verdict,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It holds, and what was seen.
+    /// The property holds. Contains what was observed.
     Passed(String),
-    /// It does not, and why.
+    /// The property does not hold. Contains the reason.
     Failed(String),
     /// The check could not run, for this reason.
     Skipped(String),
 }
 
-type CheckResult = Result<Verdict, String>;
+type CheckResult = Result<Verdict, CheckError>;
 
 impl ConformanceSuite<'_> {
     /// Runs the checks in order and reports each. Stops after a failure that later checks depend on.
-    pub async fn run(&self, tell: &mut (dyn FnMut(&Finding) + Send)) -> Vec<Finding> {
-        let mut road = TrialRotation::new(self);
-        let before = road.values_at_target().await.ok();
-        let mut found = Vec::new();
+    pub async fn run(&self, report: &mut (dyn FnMut(&Finding) + Send)) -> Vec<Finding> {
+        let mut trial = TrialRotation::new(self);
+        let before = trial.values_at_target().await.ok();
+        let mut findings = Vec::new();
         for check in CHECKS {
-            let (name, seen) = self.one(check, &mut road).await;
-            let verdict = seen.unwrap_or_else(Verdict::Failed);
-            let ends = check.is_needed() && matches!(verdict, Verdict::Failed(_));
+            let (name, result) = self.one(check, &mut trial).await;
+            let verdict = result.unwrap_or_else(|error| Verdict::Failed(error.to_string()));
+            let must_stop = check.is_needed() && matches!(verdict, Verdict::Failed(_));
             let finding = Finding { check: name, verdict };
-            tell(&finding);
-            found.push(finding);
-            if ends {
-                // The next examination would find it in its way.
-                if let Err(why) = road.clean_up(before.as_deref()).await {
-                    let left = Finding {
-                        check: "a failed examination leaves nothing behind",
-                        verdict: Verdict::Failed(why),
+            report(&finding);
+            findings.push(finding);
+            if must_stop {
+                // Leftover values would make the next run fail.
+                if let Err(error) = trial.clean_up(before.as_deref()).await {
+                    let cleanup = Finding {
+                        check: "a failed test run leaves nothing behind",
+                        verdict: Verdict::Failed(error.to_string()),
                     };
-                    tell(&left);
-                    found.push(left);
+                    report(&cleanup);
+                    findings.push(cleanup);
                 }
                 break;
             }
         }
-        found
+        findings
     }
 
-    async fn one(&self, check: Check, road: &mut TrialRotation<'_>) -> (&'static str, CheckResult) {
+    async fn one(&self, check: Check, trial: &mut TrialRotation<'_>) -> (&'static str, CheckResult) {
         match check {
-            Check::Missing => ("what is missing is named before anything changes", self.missing().await),
-            Check::Access => {
-                ("a refused administrator is told from a target that is away", self.access(road).await)
-            }
-            Check::First => ("a first login works, and a wrong one is refused", first(road).await),
-            Check::Overlap => ("the old login works until it is ended", self.overlap(road).await),
-            Check::End => ("an ended login is refused, and its sessions are cut", self.end(road).await),
+            Check::Missing => ("a missing account is reported before anything changes", self.missing().await),
+            Check::Access => (
+                "wrong admin credentials are distinguished from an unreachable target",
+                self.access(trial).await,
+            ),
+            Check::First => ("a first login works, and a wrong one is refused", first(trial).await),
+            Check::Overlap => ("the old login works until it is retired", self.overlap(trial).await),
+            Check::End => ("a retired login is refused, and its sessions are closed", self.end(trial).await),
             Check::GivenUp => {
-                ("an install that is given up on at any point is completed", given_up(road).await)
+                ("an install that is interrupted at any point can be completed", given_up(trial).await)
             }
-            Check::Lost => ("a lost answer leaves one value, and it is recorded", self.lost(road).await),
-            Check::Back => ("a rotation that is taken back leaves the login before", back(road).await),
-            Check::Unrecorded => ("a value that nobody recorded is found", self.unrecorded(road).await),
-            Check::Lent => ("a temporary user comes, ends and leaves nothing", self.lent(road).await),
-            Check::Away => ("a server that is away holds up no other", self.away(road).await),
-            Check::Revoked => ("a revoked login is refused everywhere", revoked(road).await),
-            Check::Silent => ("no secret is told", Ok(road.told_secrets())),
+            Check::Lost => ("a lost response leaves one value, and it is recorded", self.lost(trial).await),
+            Check::Back => ("a rollback restores the previous login", back(trial).await),
+            Check::Unrecorded => ("an unrecorded value is detected", self.unrecorded(trial).await),
+            Check::Lent => ("a temporary user is created, revoked and removed", self.lent(trial).await),
+            Check::Away => ("an unreachable server does not block the others", self.away(trial).await),
+            Check::Revoked => ("a revoked login is refused everywhere", revoked(trial).await),
+            Check::Silent => ("no message contains a secret", Ok(trial.told_secrets())),
         }
     }
 
     async fn missing(&self) -> CheckResult {
         let provider = self.provider(self.access.as_ref())?;
-        let nobody = match &self.strategy {
+        let unknown_account = match &self.strategy {
             Strategy::SingleUser { .. } => Strategy::SingleUser { username: NOBODY.into() },
             Strategy::Overlapping { .. } => Strategy::Overlapping { username: NOBODY.into() },
             Strategy::AlternatingUsers { .. } => {
                 Strategy::AlternatingUsers { usernames: [NOBODY.into(), format!("{NOBODY}_2")] }
             }
         };
-        let wanted = |strategy| Requirements {
+        let requirements = |strategy| Requirements {
             break_glass_roles: &self.target.break_glass_roles,
             ..Requirements::rotation(strategy)
         };
-        let declared = provider.check(wanted(&self.strategy)).await.map_err(|fault| fault.message)?;
-        pass(&declared).map_err(|fault| fault.message)?;
-        let is_missing = |one: &PreflightIssue| one.severity > IssueSeverity::Notice;
-        let said = match provider.check(wanted(&nobody)).await {
-            Ok(found) => found.into_iter().find(is_missing).map(|one| one.message),
+        let declared = provider.check(requirements(&self.strategy)).await?;
+        pass(&declared)?;
+        let is_missing = |issue: &PreflightIssue| issue.severity > IssueSeverity::Notice;
+        let message = match provider.check(requirements(&unknown_account)).await {
+            Ok(found) => found.into_iter().find(is_missing).map(|issue| issue.message),
             Err(fault) => Some(fault.message),
         };
-        let nothing =
-            || Verdict::Skipped("the target takes any account, also one that does not exist".into());
-        Ok(said.map_or_else(nothing, Verdict::Passed))
+        let skipped =
+            || Verdict::Skipped("the target accepts any account, even one that does not exist".into());
+        Ok(message.map_or_else(skipped, Verdict::Passed))
     }
 
-    async fn access(&self, road: &mut TrialRotation<'_>) -> CheckResult {
+    async fn access(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let Some(access) = &self.access else {
             return Ok(Verdict::Skipped("this target needs no access".into()));
         };
-        let candidate = road.prepared().await?;
+        let candidate = trial.prepared().await?;
         let wrong = access.altered(&Password::generate(&SecretPolicy::default()));
-        let refused = road.install_with(&self.target, Some(wrong), &candidate).await;
+        let refused = trial.install_with(&self.target, Some(wrong), &candidate).await;
         match &refused {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::WrongCredential => {}
-            other => return Err(format!("with a wrong password of the administrator: {other}")),
+            other => {
+                let outcome = Box::new(other.clone());
+                return Err(CheckError::Misclassified { condition: "a wrong admin password", outcome });
+            }
         }
-        // Held and not listened on: it refuses every connection, and no other server can be there.
-        let held = TcpSocket::new_v4().and_then(|socket| {
+        // A port that is bound but not listening refuses every connection, and no other server can take it.
+        let bound = TcpSocket::new_v4().and_then(|socket| {
             socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
             socket.local_addr().map(|address| (socket, address.port()))
         });
-        let (_held, nobodys) = held.map_err(|error| error.to_string())?;
-        let mut away = self.target.clone();
-        let Some(port) = away.params.get_mut("port") else {
-            return Ok(Verdict::Passed("refused; it has no port that could be away".into()));
+        let (_socket, closed_port) = bound.map_err(CheckError::setup)?;
+        let mut unreachable = self.target.clone();
+        let Some(port) = unreachable.params.get_mut("port") else {
+            return Ok(Verdict::Passed(
+                "wrong credentials were refused; the target has no `port` to make unreachable".into(),
+            ));
         };
-        *port = nobodys.to_string();
-        // Those that know the others would still lead to them.
-        for further in ["endpoints", "sentinels", "standbys"] {
-            away.params.remove(further);
+        *port = closed_port.to_string();
+        // These parameters would let the provider reach the target's other servers.
+        for name in ["endpoints", "sentinels", "standbys"] {
+            unreachable.params.remove(name);
         }
-        if let Some(host) = away.params.get_mut("host") {
+        if let Some(host) = unreachable.params.get_mut("host") {
             Ipv4Addr::LOCALHOST.to_string().clone_into(host);
         }
-        match road.install_with(&away, Some(access.clone()), &candidate).await {
+        match trial.install_with(&unreachable, Some(access.clone()), &candidate).await {
             StepOutcome::Failed { failure, .. } if failure.class == FailureClass::Unreachable => {
                 Ok(Verdict::Passed(failure.message))
             }
-            other => Err(format!("with a target that is away: {other}")),
+            other => Err(CheckError::Misclassified {
+                condition: "an unreachable target",
+                outcome: Box::new(other),
+            }),
         }
     }
 
-    async fn overlap(&self, road: &mut TrialRotation<'_>) -> CheckResult {
+    async fn overlap(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         if let Some(application) = self.application {
-            road.open_session(application).await?;
+            trial.open_session(application).await?;
         }
-        road.introduce().await?;
-        let old = road.before_last()?;
-        match (&self.strategy, road.probe(&old.login).await) {
+        trial.introduce().await?;
+        let old = trial.before_last()?;
+        match (&self.strategy, trial.probe(&old.login).await) {
             (Strategy::SingleUser { .. }, _) => {
                 Ok(Verdict::Skipped("one user with one value has no overlap".into()))
             }
             (_, Probe::Live) => Ok(Verdict::Passed("both logged in".into())),
-            (_, Probe::Refused(why) | Probe::Admitted(why)) => {
-                Err(format!("the old login is refused: {why}"))
-            }
-            (_, Probe::Unknown(fault)) => Err(fault.message),
-            (_, Probe::Unasked(why)) => Err(why),
+            (_, Probe::Refused(reason) | Probe::Admitted(reason)) => Err(CheckError::NoOverlap { reason }),
+            (_, Probe::Unknown(fault)) => Err(fault.into()),
+            (_, Probe::Unasked(reason)) => Err(CheckError::setup(reason)),
         }
     }
 
-    async fn end(&self, road: &mut TrialRotation<'_>) -> CheckResult {
-        let cut = road.end_before_last().await?;
-        let Some(session) = road.session() else {
-            return Ok(Verdict::Passed(format!("refused; sessions were not looked at ({cut})")));
+    async fn end(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+        let note = trial.end_before_last().await?;
+        let Some(session) = trial.session() else {
+            return Ok(Verdict::Passed(format!("refused; sessions were not checked ({note})")));
         };
         if session.is_alive().await {
-            return Err(format!("a session of the old login goes on ({cut})"));
+            return Err(CheckError::OldSessionOpen { note });
         }
-        Ok(Verdict::Passed(cut))
+        Ok(Verdict::Passed(note))
     }
 
-    async fn lost(&self, road: &mut TrialRotation<'_>) -> CheckResult {
-        let candidate = road.prepared().await?;
-        // Its outcome is not recorded.
-        drop(road.try_install(&candidate).await);
-        road.complete(candidate).await?;
-        road.end_before_last().await?;
-        let Origin::Issued = road.origin()? else {
+    async fn lost(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+        let candidate = trial.prepared().await?;
+        // Discard the outcome, as if the response had been lost.
+        drop(trial.try_install(&candidate).await);
+        trial.complete(candidate).await?;
+        trial.end_before_last().await?;
+        let Origin::Issued = trial.origin()? else {
             return Ok(Verdict::Passed("the same value twice".into()));
         };
-        let there = road.values_at_target().await?;
-        match there.len() {
-            1 => Ok(Verdict::Passed("one value is there".into())),
-            many => Err(format!("there are {many} values at the target")),
+        match trial.values_at_target().await?.len() {
+            1 => Ok(Verdict::Passed("the target has one value".into())),
+            count => Err(CheckError::WrongValueCount { count }),
         }
     }
 
-    async fn unrecorded(&self, road: &mut TrialRotation<'_>) -> CheckResult {
-        let Origin::Issued = road.origin()? else {
-            return Ok(Verdict::Skipped("Revolve makes the values, and records each first".into()));
+    async fn unrecorded(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
+        let Origin::Issued = trial.origin()? else {
+            return Ok(Verdict::Skipped("Revolve generates the values, and records each first".into()));
         };
         let provider = self.provider(self.access.as_ref())?;
         let account = self.strategy.usernames()[0];
-        let foreign = provider.issuer().issue_key(account, "exam").await.map_err(|fault| fault.message)?;
-        let said = road.prepared().await;
-        let ending = provider_sdk::RetireRequest { login: &foreign, survivor: None };
-        provider.retire(&ending).await.map_err(|fault| fault.message)?;
-        match said {
-            Err(why) if why.contains(&foreign.principal) => Ok(Verdict::Passed(why)),
-            Err(why) => Err(format!("`{}` is not named: {why}", foreign.principal)),
-            Ok(_) => Err(format!("a rotation begins beside `{}`, which nobody recorded", foreign.principal)),
+        let foreign = provider.issuer().issue_key(account, "exam").await?;
+        let prepared = trial.prepared().await;
+        let request = provider_sdk::RetireRequest { login: &foreign, survivor: None };
+        provider.retire(&request).await?;
+        let principal = foreign.principal;
+        match prepared {
+            Err(error) if error.to_string().contains(&principal) => Ok(Verdict::Passed(error.to_string())),
+            Err(error) => Err(CheckError::UnrecordedNotNamed { principal, error: Box::new(error) }),
+            Ok(_) => Err(CheckError::UnrecordedIgnored { principal }),
         }
     }
 
-    async fn lent(&self, road: &mut TrialRotation<'_>) -> CheckResult {
+    async fn lent(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let Some(role) = self.target.break_glass_roles.first() else {
             return Ok(Verdict::Skipped("no `breakGlassRoles` are declared".into()));
         };
-        road.lend(role, self.application).await.map(Verdict::Passed)
+        trial.lend(role, self.application).await.map(Verdict::Passed)
     }
 
-    /// While one server is down, a rotation goes through or waits with the old login untouched. A revocation ends the login
-    /// wherever a server answers and gives a new one; the server that was down learns of both when it is back.
-    async fn away(&self, road: &mut TrialRotation<'_>) -> CheckResult {
+    /// While one server is down, a rotation must either succeed or wait with the old login untouched. A revocation must
+    /// retire the login at every server that responds, and issue a new one. The stopped server must get both changes
+    /// when it is back.
+    async fn away(&self, trial: &mut TrialRotation<'_>) -> CheckResult {
         let Some(outage) = self.outage else {
-            return Ok(Verdict::Skipped("no server was taken away".into()));
+            return Ok(Verdict::Skipped("no server can be stopped".into()));
         };
-        outage.begin().await?;
-        let candidate = road.prepared().await?;
-        let rotated = road.complete(candidate.clone()).await;
-        if let Err(why) = &rotated {
-            road.still_works()
-                .await
-                .map_err(|lost| format!("{lost}, though no rotation took place: {why}"))?;
+        outage.begin().await.map_err(CheckError::Setup)?;
+        let candidate = trial.prepared().await?;
+        let rotated = trial.complete(candidate.clone()).await;
+        let rotation = if rotated.is_ok() { "a rotation succeeded" } else { "a rotation waited" };
+        if let Err(failure) = rotated {
+            let locked_out =
+                |error| CheckError::LockedOut { error: Box::new(error), rotation: Box::new(failure) };
+            trial.still_works().await.map_err(locked_out)?;
         }
-        let leaked = road.revoke_newest().await?;
-        let said = road.end_once(&leaked).await?;
-        road.introduce().await.map_err(|why| format!("no new login after a revocation: {why}"))?;
-        outage.end().await?;
-        road.end_until_everywhere(&leaked).await?;
-        road.works_everywhere().await?;
-        let rotation = if rotated.is_ok() { "a rotation went through" } else { "a rotation waited" };
-        Ok(Verdict::Passed(format!("{rotation}; meanwhile: {said}")))
+        let leaked = trial.revoke_newest().await?;
+        let summary = trial.end_once(&leaked).await?;
+        trial.introduce().await.map_err(|error| CheckError::NoReplacement(Box::new(error)))?;
+        outage.end().await.map_err(CheckError::Setup)?;
+        trial.end_until_everywhere(&leaked).await?;
+        trial.works_everywhere().await?;
+        Ok(Verdict::Passed(format!("{rotation}; meanwhile: {summary}")))
     }
 
-    fn provider(&self, access: Option<&Material>) -> Result<Box<dyn provider_sdk::Provider>, String> {
-        self.tools.provider(&self.target, access).map_err(|fault| fault.message)
+    fn provider(&self, access: Option<&Material>) -> Result<Box<dyn provider_sdk::Provider>, CheckError> {
+        Ok(self.tools.provider(&self.target, access)?)
     }
 }
 
@@ -334,26 +345,26 @@ impl Check {
     }
 }
 
-async fn first(road: &mut TrialRotation<'_>) -> CheckResult {
-    road.introduce().await.map(Verdict::Passed)
+async fn first(trial: &mut TrialRotation<'_>) -> CheckResult {
+    trial.introduce().await.map(Verdict::Passed)
 }
 
-async fn given_up(road: &mut TrialRotation<'_>) -> CheckResult {
+async fn given_up(trial: &mut TrialRotation<'_>) -> CheckResult {
     for after in GIVEN_UP_AFTER_MS {
-        let candidate = road.prepared().await?;
-        road.give_up_after(Duration::from_millis(after), Step::Install, &candidate).await;
-        road.complete(candidate).await?;
-        road.end_before_last().await?;
+        let candidate = trial.prepared().await?;
+        trial.give_up_after(Duration::from_millis(after), Step::Install, &candidate).await;
+        trial.complete(candidate).await?;
+        trial.end_before_last().await?;
     }
     Ok(Verdict::Passed(format!("{} times", GIVEN_UP_AFTER_MS.len())))
 }
 
-async fn back(road: &mut TrialRotation<'_>) -> CheckResult {
-    let candidate = road.prepared().await?;
-    let candidate = road.installed(candidate).await?;
-    road.take_back(candidate).await.map(Verdict::Passed)
+async fn back(trial: &mut TrialRotation<'_>) -> CheckResult {
+    let candidate = trial.prepared().await?;
+    let candidate = trial.installed(candidate).await?;
+    trial.take_back(candidate).await.map(Verdict::Passed)
 }
 
-async fn revoked(road: &mut TrialRotation<'_>) -> CheckResult {
-    road.end_all().await.map(Verdict::Passed)
+async fn revoked(trial: &mut TrialRotation<'_>) -> CheckResult {
+    trial.end_all().await.map(Verdict::Passed)
 }

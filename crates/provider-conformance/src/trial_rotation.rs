@@ -18,22 +18,22 @@ use workers::{
     task::{Grant, OpenedVersion, Rotation, Subject, Task},
 };
 
-use crate::{Application, ConformanceSuite, Session, Verdict};
+use crate::{Application, ConformanceSuite, Session, Verdict, error::CheckError};
 
 /// Attempts at a step that fails transiently.
 const TRIES: u32 = 12;
-/// Between two tries; it grows with each.
+/// The pause after the first attempt. It grows linearly with each further one.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Lifetime of a temporary user.
 const LENT_FOR: Span = Span::minutes(10);
-/// Secrets shorter than this may stand in a text by chance.
+/// Secrets shorter than this may appear in a message by chance.
 const TELLING: usize = 8;
 
 pub(super) struct TrialRotation<'a> {
     exam: &'a ConformanceSuite<'a>,
     name: CredentialName,
     key: Arc<DataKey>,
-    /// Those that are not ended, oldest first.
+    /// The versions that are not retired, oldest first.
     versions: Vec<OpenedVersion>,
     former_user: Option<String>,
     next: u32,
@@ -57,38 +57,37 @@ impl<'a> TrialRotation<'a> {
         }
     }
 
-    pub(super) fn origin(&self) -> Result<Origin, String> {
-        let capabilities = self.exam.tools.capabilities(&self.exam.target);
-        capabilities.map(|it| it.origin).map_err(|fault| fault.message)
+    pub(super) fn origin(&self) -> Result<Origin, CheckError> {
+        Ok(self.exam.tools.capabilities(&self.exam.target)?.origin)
     }
 
-    /// A candidate, of which the target knows nothing yet.
-    pub(super) async fn prepared(&mut self) -> Result<OpenedVersion, String> {
+    /// Prepares a candidate, without installing it at the target.
+    pub(super) async fn prepared(&mut self) -> Result<OpenedVersion, CheckError> {
         let number = self.next;
         let outcome = self.repeated(Step::Prepare, self.rotation(None, &[])).await?;
         let login = match outcome {
             StepOutcome::Prepared { principal, sealed } => self.opened(principal, &sealed, number)?,
             StepOutcome::Reserved { principal } => Login::new(principal, Material::default()),
-            other => return Err(other.to_string()),
+            other => return Err(CheckError::step(Step::Prepare, other)),
         };
         self.next += 1;
         Ok(OpenedVersion { number, login })
     }
 
-    /// Installs a candidate, and looks again where the outcome is unknown.
-    pub(super) async fn installed(&mut self, candidate: OpenedVersion) -> Result<OpenedVersion, String> {
+    /// Installs a candidate, and retries while the outcome is unknown.
+    pub(super) async fn installed(&mut self, candidate: OpenedVersion) -> Result<OpenedVersion, CheckError> {
         match self.repeated(Step::Install, self.rotation(Some(&candidate), &[])).await? {
             StepOutcome::Done { .. } => Ok(candidate),
             StepOutcome::Issued { principal, sealed } => {
                 let login = self.opened(principal, &sealed, candidate.number)?;
                 Ok(OpenedVersion { login, ..candidate })
             }
-            other => Err(other.to_string()),
+            other => Err(CheckError::step(Step::Install, other)),
         }
     }
 
     /// Installs and verifies a candidate, which is then the newest version.
-    pub(super) async fn complete(&mut self, candidate: OpenedVersion) -> Result<String, String> {
+    pub(super) async fn complete(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
         let candidate = self.installed(candidate).await?;
         let verified = self.done(Step::Verify, self.rotation(Some(&candidate), &[])).await?;
         self.former_user = Some(candidate.login.principal.clone());
@@ -96,7 +95,7 @@ impl<'a> TrialRotation<'a> {
         Ok(verified)
     }
 
-    pub(super) async fn introduce(&mut self) -> Result<String, String> {
+    pub(super) async fn introduce(&mut self) -> Result<String, CheckError> {
         let candidate = self.prepared().await?;
         self.complete(candidate).await
     }
@@ -125,133 +124,137 @@ impl<'a> TrialRotation<'a> {
         }
     }
 
-    pub(super) fn before_last(&self) -> Result<&OpenedVersion, String> {
+    pub(super) fn before_last(&self) -> Result<&OpenedVersion, CheckError> {
         let before = self.versions.len().checked_sub(2).map(|at| &self.versions[at]);
-        before.ok_or_else(|| "there is no version before".to_owned())
+        before.ok_or(CheckError::NoVersion("previous"))
     }
 
-    /// Ends the version before the newest, and proves it.
-    pub(super) async fn end_before_last(&mut self) -> Result<String, String> {
+    /// Retires the previous version, and checks that the newest still works.
+    pub(super) async fn end_before_last(&mut self) -> Result<String, CheckError> {
         let old = self.before_last()?.clone();
         let at = self.versions.len() - 2;
-        let said = self.end(&old).await?;
+        let note = self.end(&old).await?;
         self.versions.remove(at);
         let newest = self.versions.last().expect("the newest stays").login.clone();
         match self.probe(&newest).await {
-            Probe::Live => Ok(said),
-            other => Err(format!("the newest login does not work any more: {other:?}")),
+            Probe::Live => Ok(note),
+            probe => Err(CheckError::LoginFails { login: "the newest login", place: String::new(), probe }),
         }
     }
 
-    /// Ends whatever is left, as a revocation does.
-    pub(super) async fn end_all(&mut self) -> Result<String, String> {
-        let mut said = Vec::new();
+    /// Retires all remaining versions, as a revocation does.
+    pub(super) async fn end_all(&mut self) -> Result<String, CheckError> {
+        let mut notes = Vec::new();
         while let Some(last) = self.versions.pop() {
-            said.push(self.end(&last).await?);
+            notes.push(self.end(&last).await?);
         }
-        said.dedup();
-        Ok(said.join("; "))
+        notes.dedup();
+        Ok(notes.join("; "))
     }
 
-    /// Takes the newest version from those that are wanted, as a revocation does, and ends the others.
-    pub(super) async fn revoke_newest(&mut self) -> Result<OpenedVersion, String> {
-        let newest = self.versions.pop().ok_or("there is no version")?;
+    /// Retires all but the newest version. Stops tracking that one and returns it, for the caller to revoke.
+    pub(super) async fn revoke_newest(&mut self) -> Result<OpenedVersion, CheckError> {
+        let newest = self.versions.pop().ok_or(CheckError::NoVersion("current"))?;
         for old in std::mem::take(&mut self.versions) {
             self.end_once(&old).await?;
         }
         Ok(newest)
     }
 
-    /// Ends a version at every place that answers.
-    pub(super) async fn end_once(&mut self, old: &OpenedVersion) -> Result<String, String> {
+    /// Retires a version at every place that responds, and summarizes the result at each place.
+    pub(super) async fn end_once(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
         self.end(old).await?;
         let provider = self.exam.provider(self.exam.access.as_ref())?;
-        let seen = provider.probe_everywhere(&old.login).await;
+        let probes = provider.probe_everywhere(&old.login).await;
         let live = |(_, probe): &&(String, Probe)| matches!(probe, Probe::Live | Probe::Admitted(_));
-        match seen.iter().find(live) {
-            Some((place, _)) => Err(format!("the old login works at {place}")),
+        match probes.iter().find(live) {
+            Some((place, probe)) => Err(CheckError::LoginNotRefused {
+                login: "the old login",
+                place: place.clone(),
+                probe: probe.clone(),
+            }),
             None => {
                 let reported =
                     |(place, probe): &(String, Probe)| format!("{place}: {}", probe.liveness().as_str());
-                Ok(seen.iter().map(reported).collect::<Vec<_>>().join(", "))
+                Ok(probes.iter().map(reported).collect::<Vec<_>>().join(", "))
             }
         }
     }
 
-    /// Repeats the end of a version until every place has answered.
-    pub(super) async fn end_until_everywhere(&mut self, old: &OpenedVersion) -> Result<(), String> {
-        let mut last = String::new();
+    /// Retires a version repeatedly, until every place has responded.
+    pub(super) async fn end_until_everywhere(&mut self, old: &OpenedVersion) -> Result<(), CheckError> {
+        let mut last_result = String::new();
         for attempt in 1..=TRIES {
             match self.end_once(old).await {
-                Ok(said) if !said.contains(Liveness::Unknown.as_str()) => return Ok(()),
-                Ok(said) | Err(said) => last = said,
+                Ok(summary) if !summary.contains(Liveness::Unknown.as_str()) => return Ok(()),
+                Ok(summary) => last_result = summary,
+                Err(error) => last_result = error.to_string(),
             }
             sleep(PAUSE * attempt).await;
         }
-        Err(format!("the server is back, and: {last}"))
+        Err(CheckError::RevocationIncomplete { last_result })
     }
 
-    /// The newest version must not be refused anywhere.
-    pub(super) async fn still_works(&self) -> Result<(), String> {
-        let newest = &self.versions.last().ok_or("there is no version")?.login;
+    /// Checks that no place refuses the newest version.
+    pub(super) async fn still_works(&self) -> Result<(), CheckError> {
+        let newest = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
         let provider = self.exam.provider(self.exam.access.as_ref())?;
-        let seen = provider.probe_everywhere(newest).await;
-        match seen.into_iter().find(|(_, probe)| matches!(probe, Probe::Refused(_))) {
-            Some((place, probe)) => Err(format!("the login in use is refused at {place}: {probe:?}")),
+        let probes = provider.probe_everywhere(newest).await;
+        match probes.into_iter().find(|(_, probe)| matches!(probe, Probe::Refused(_))) {
+            Some((place, probe)) => Err(CheckError::LoginFails { login: "the login in use", place, probe }),
             None => Ok(()),
         }
     }
 
-    /// The newest version must work at each place that can be asked, soon.
-    pub(super) async fn works_everywhere(&self) -> Result<(), String> {
-        let newest = &self.versions.last().ok_or("there is no version")?.login;
+    /// Waits until the newest version works at every place that can be probed.
+    pub(super) async fn works_everywhere(&self) -> Result<(), CheckError> {
+        let newest = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
         let provider = self.exam.provider(self.exam.access.as_ref())?;
-        let mut last = String::new();
+        let mut result = Ok(());
         for attempt in 1..=TRIES {
-            let seen = provider.probe_everywhere(newest).await;
-            let lacks =
-                |(_, probe): &&(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
-            let Some((place, probe)) = seen.iter().find(lacks) else { return Ok(()) };
-            last = format!("the new login does not work at {place}: {probe:?}");
+            let probes = provider.probe_everywhere(newest).await;
+            let fails = |(_, probe): &(String, Probe)| matches!(probe, Probe::Refused(_) | Probe::Unknown(_));
+            let Some((place, probe)) = probes.into_iter().find(fails) else { return Ok(()) };
+            result = Err(CheckError::LoginFails { login: "the new login", place, probe });
             sleep(PAUSE * attempt).await;
         }
-        Err(last)
+        result
     }
 
-    async fn end(&mut self, old: &OpenedVersion) -> Result<String, String> {
-        let ending = || self.rotation(None, std::slice::from_ref(old));
-        let rotation = ending();
+    async fn end(&mut self, old: &OpenedVersion) -> Result<String, CheckError> {
+        let rotation = self.rotation(None, std::slice::from_ref(old));
         self.done(Step::Retire, rotation.clone()).await?;
-        let cut = self.done(Step::Sever, rotation.clone()).await?;
+        let note = self.done(Step::Sever, rotation.clone()).await?;
         self.done(Step::ProveRefused, rotation).await?;
-        Ok(cut)
+        Ok(note)
     }
 
-    /// Puts the target back to the version before a candidate.
-    pub(super) async fn take_back(&mut self, candidate: OpenedVersion) -> Result<String, String> {
-        let said = self.done(Step::Rollback, self.rotation(Some(&candidate), &[])).await?;
+    /// Rolls a candidate back, and checks that it is refused.
+    pub(super) async fn take_back(&mut self, candidate: OpenedVersion) -> Result<String, CheckError> {
+        let note = self.done(Step::Rollback, self.rotation(Some(&candidate), &[])).await?;
         match self.probe(&candidate.login).await {
-            Probe::Refused(_) => Ok(said),
-            other => Err(format!("the candidate is not refused: {other:?}")),
+            Probe::Refused(_) => Ok(note),
+            probe => Err(CheckError::LoginNotRefused { login: "the candidate", place: String::new(), probe }),
         }
     }
 
     /// The ids of the values that the target holds.
-    pub(super) async fn values_at_target(&self) -> Result<Vec<String>, String> {
-        let exam = self.exam;
-        let provider = exam.provider(exam.access.as_ref())?;
-        provider.issuer().list_keys(exam.strategy.usernames()[0]).await.map_err(|fault| fault.message)
+    pub(super) async fn values_at_target(&self) -> Result<Vec<String>, CheckError> {
+        let suite = self.exam;
+        let provider = suite.provider(suite.access.as_ref())?;
+        Ok(provider.issuer().list_keys(suite.strategy.usernames()[0]).await?)
     }
 
-    /// Removes what the test created. Leaves the values in `before`, and all values if that is unknown: they may be in use.
-    pub(super) async fn clean_up(&mut self, before: Option<&[String]>) -> Result<(), String> {
+    /// Removes what the test created. The values in `before` may be in use and are kept. If `before` is unknown, only
+    /// the tracked versions are retired.
+    pub(super) async fn clean_up(&mut self, before: Option<&[String]>) -> Result<(), CheckError> {
         self.end_all().await?;
         let Some(before) = before else { return Ok(()) };
         let provider = self.exam.provider(self.exam.access.as_ref())?;
         for principal in self.values_at_target().await?.into_iter().filter(|it| !before.contains(it)) {
             let login = Login::new(principal, Material::default());
-            let ending = RetireRequest { login: &login, survivor: None };
-            provider.retire(&ending).await.map_err(|fault| fault.message)?;
+            let request = RetireRequest { login: &login, survivor: None };
+            provider.retire(&request).await?;
         }
         Ok(())
     }
@@ -263,9 +266,9 @@ impl<'a> TrialRotation<'a> {
         }
     }
 
-    pub(super) async fn open_session(&mut self, application: &dyn Application) -> Result<(), String> {
-        let login = &self.versions.last().ok_or("there is no version")?.login;
-        self.session = Some(application.open(login).await?);
+    pub(super) async fn open_session(&mut self, application: &dyn Application) -> Result<(), CheckError> {
+        let login = &self.versions.last().ok_or(CheckError::NoVersion("current"))?.login;
+        self.session = Some(application.open(login).await.map_err(CheckError::Setup)?);
         Ok(())
     }
 
@@ -277,15 +280,16 @@ impl<'a> TrialRotation<'a> {
         &mut self,
         role: &str,
         application: Option<&dyn Application>,
-    ) -> Result<String, String> {
+    ) -> Result<String, CheckError> {
         let id = GrantId(u64::from(std::process::id()));
         let valid_until = now().plus(LENT_FOR);
         let mut grant =
             Grant { id, role: role.to_owned(), may: None, is_confined: false, login: None, valid_until };
-        let StepOutcome::Prepared { principal, sealed } = self.lent(Step::Prepare, &grant).await? else {
-            return Err("no temporary user was prepared".into());
+        let (principal, sealed) = match self.lent(Step::Prepare, &grant).await? {
+            StepOutcome::Prepared { principal, sealed } => (principal, sealed),
+            other => return Err(CheckError::step(Step::Prepare, other)),
         };
-        let text = self.key.open(&sealed, &associated::grant(id)).map_err(|error| error.to_string())?;
+        let text = self.key.open(&sealed, &associated::grant(id)).map_err(CheckError::setup)?;
         let login = Login::new(principal, Material::from_text(text));
         self.secrets.push(login.material.clone());
         grant.login = Some(login.clone());
@@ -293,7 +297,7 @@ impl<'a> TrialRotation<'a> {
             self.lent(Step::Install, &grant).await?;
         }
         let mut session = match application {
-            Some(application) => Some(application.open(&login).await?),
+            Some(application) => Some(application.open(&login).await.map_err(CheckError::Setup)?),
             None => None,
         };
         for step in [Step::Retire, Step::Sever, Step::ProveRefused, Step::Remove, Step::Remove] {
@@ -302,33 +306,35 @@ impl<'a> TrialRotation<'a> {
         if let Some(session) = &mut session
             && session.is_alive().await
         {
-            return Err("a session of the temporary user goes on".into());
+            return Err(CheckError::TemporarySessionOpen);
         }
         match self.probe(&login).await {
-            Probe::Refused(why) => Ok(why),
-            other => Err(format!("the temporary user is not refused: {other:?}")),
+            Probe::Refused(reason) => Ok(reason),
+            probe => {
+                Err(CheckError::LoginNotRefused { login: "the temporary user", place: String::new(), probe })
+            }
         }
     }
 
-    async fn lent(&mut self, step: Step, grant: &Grant) -> Result<StepOutcome, String> {
+    async fn lent(&mut self, step: Step, grant: &Grant) -> Result<StepOutcome, CheckError> {
         self.until_it_passes(self.task(step, Subject::Grant(grant.clone()))).await
     }
 
-    /// Whether any message held a secret.
+    /// Checks that no step outcome contained a secret.
     pub(super) fn told_secrets(&self) -> Verdict {
-        let texts = self.secrets.iter().flat_map(Material::iter).map(|(_, secret)| secret.expose_secret());
-        let reported = texts.filter(|text| text.len() >= TELLING);
-        let teller =
-            reported.into_iter().find_map(|text| self.heard.iter().find(|heard| heard.contains(text)));
-        match teller {
-            Some(_) => Verdict::Failed("an answer repeats a secret".into()),
-            None => Verdict::Passed(format!("{} answers read", self.heard.len())),
+        let secrets = self.secrets.iter().flat_map(Material::iter).map(|(_, secret)| secret.expose_secret());
+        let leak = secrets
+            .filter(|secret| secret.len() >= TELLING)
+            .find_map(|secret| self.heard.iter().find(|message| message.contains(secret)));
+        match leak {
+            Some(_) => Verdict::Failed("a message contains a secret".into()),
+            None => Verdict::Passed(format!("{} messages checked", self.heard.len())),
         }
     }
 
-    fn opened(&mut self, principal: String, sealed: &Ciphertext, number: u32) -> Result<Login, String> {
-        let place = associated::version(&self.name, number);
-        let text = self.key.open(sealed, &place).map_err(|error| error.to_string())?;
+    fn opened(&mut self, principal: String, sealed: &Ciphertext, number: u32) -> Result<Login, CheckError> {
+        let associated_data = associated::version(&self.name, number);
+        let text = self.key.open(sealed, &associated_data).map_err(CheckError::setup)?;
         let login = Login::new(principal, Material::from_text(text));
         self.secrets.push(login.material.clone());
         Ok(login)
@@ -367,32 +373,33 @@ impl<'a> TrialRotation<'a> {
         Task { step, subject, target: target.clone(), access: access.clone(), key, failures: 0 }
     }
 
-    async fn done(&mut self, step: Step, rotation: Rotation) -> Result<String, String> {
+    async fn done(&mut self, step: Step, rotation: Rotation) -> Result<String, CheckError> {
         match self.repeated(step, rotation).await? {
             StepOutcome::Done { note } | StepOutcome::Seen { note, .. } => Ok(note),
-            other => Err(format!("{}: {other}", step.as_str())),
+            other => Err(CheckError::step(step, other)),
         }
     }
 
-    async fn repeated(&mut self, step: Step, rotation: Rotation) -> Result<StepOutcome, String> {
+    async fn repeated(&mut self, step: Step, rotation: Rotation) -> Result<StepOutcome, CheckError> {
         self.until_it_passes(self.task(step, Subject::Rotation(rotation))).await
     }
 
     /// Repeats a step as the cluster would, with shorter pauses.
-    async fn until_it_passes(&mut self, task: Task) -> Result<StepOutcome, String> {
-        let mut last = String::new();
-        for attempt in 1..=TRIES {
+    async fn until_it_passes(&mut self, task: Task) -> Result<StepOutcome, CheckError> {
+        let mut attempt = 1;
+        loop {
             let outcome = self.once(&task).await;
-            last = format!("{}: {outcome}", task.step.as_str());
-            match &outcome {
-                StepOutcome::Failed { failure, .. } if failure.class.may_pass() => {}
-                StepOutcome::Unknown { .. } | StepOutcome::StillLive { .. } => {}
-                StepOutcome::Failed { .. } => return Err(last),
+            let is_transient = match &outcome {
+                StepOutcome::Failed { failure, .. } => failure.class.may_pass(),
+                StepOutcome::Unknown { .. } | StepOutcome::StillLive { .. } => true,
                 _ => return Ok(outcome),
+            };
+            if !is_transient || attempt == TRIES {
+                return Err(CheckError::step(task.step, outcome));
             }
             sleep(PAUSE * attempt).await;
+            attempt += 1;
         }
-        Err(last)
     }
 
     async fn once(&mut self, task: &Task) -> StepOutcome {

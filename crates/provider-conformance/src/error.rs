@@ -1,0 +1,59 @@
+//! The ways in which a conformance check can fail.
+
+use model::process::attempt::{Step, StepOutcome};
+use provider_sdk::{Fault, Probe};
+
+/// An error of an [`Application`](crate::Application) or an [`Outage`](crate::Outage).
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckError {
+    #[error(transparent)]
+    Provider(#[from] Fault),
+    /// The check could not be set up, for example because the application failed to connect.
+    #[error("{0}")]
+    Setup(BoxError),
+    #[error("{}: {outcome}", .step.as_str())]
+    Step { step: Step, outcome: Box<StepOutcome> },
+    #[error("unexpected outcome with {condition}: {outcome}")]
+    Misclassified { condition: &'static str, outcome: Box<StepOutcome> },
+    #[error("there is no {0} version")]
+    NoVersion(&'static str),
+    #[error("the old login does not work: {reason}")]
+    NoOverlap { reason: String },
+    #[error("{login} does not work{}: {probe:?}", at_place(.place))]
+    LoginFails { login: &'static str, place: String, probe: Probe },
+    #[error("{login} is not refused{}: {probe:?}", at_place(.place))]
+    LoginNotRefused { login: &'static str, place: String, probe: Probe },
+    #[error("a session of the old login is still open ({note})")]
+    OldSessionOpen { note: String },
+    #[error("a session of the temporary user is still open")]
+    TemporarySessionOpen,
+    #[error("there are {count} values at the target")]
+    WrongValueCount { count: usize },
+    #[error("a rotation started although `{principal}` is not recorded")]
+    UnrecordedIgnored { principal: String },
+    #[error("the error does not name `{principal}`: {error}")]
+    UnrecordedNotNamed { principal: String, error: Box<CheckError> },
+    #[error("{error}, although the rotation failed: {rotation}")]
+    LockedOut { error: Box<CheckError>, rotation: Box<CheckError> },
+    #[error("no new login after a revocation: {0}")]
+    NoReplacement(Box<CheckError>),
+    #[error("the revocation is incomplete after the server came back: {last_result}")]
+    RevocationIncomplete { last_result: String },
+}
+
+impl CheckError {
+    pub(crate) fn step(step: Step, outcome: StepOutcome) -> Self {
+        Self::Step { step, outcome: Box::new(outcome) }
+    }
+
+    pub(crate) fn setup(error: impl Into<BoxError>) -> Self {
+        Self::Setup(error.into())
+    }
+}
+
+/// A target with a single place has an empty place name.
+fn at_place(place: &str) -> String {
+    if place.is_empty() { String::new() } else { format!(" at {place}") }
+}
