@@ -1,5 +1,5 @@
-//! The list of the providers that Revolve is built with. To add one, create its crate in this directory, and name it here and in
-//! `Cargo.toml`.
+//! The list of the providers that Revolve is built with. To add one, create its crate in this directory, and name it
+//! here and in `Cargo.toml`.
 //!
 //! A binary or test that needs the providers links this crate with `use providers as _;`.
 
@@ -42,7 +42,7 @@ mod tests {
     use provider_sdk::{notify, params::Form, store, target};
 
     #[test]
-    fn each_parameter_may_lead_secrets_elsewhere_unless_it_is_listed_here() {
+    fn only_the_listed_parameters_are_marked_as_unable_to_redirect_secrets() {
         let kinds = target::kinds().into_iter().map(|kind| kind.description());
         let kinds = kinds.chain(store::kinds().into_iter().map(|kind| kind.description()));
         let kinds = kinds.chain(notify::kinds().into_iter().map(|kind| kind.description()));

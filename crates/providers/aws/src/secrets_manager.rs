@@ -1,8 +1,8 @@
-//! AWS Secrets Manager, by the staging labels of its rotation contract: a version is put as `AWSPENDING`, becomes
-//! `AWSCURRENT` in one change that leaves the one before as `AWSPREVIOUS`, and loses `AWSPENDING`.
+//! The AWS Secrets Manager store. It follows the staging labels of AWS's rotation contract: a version is written as
+//! `AWSPENDING`, atomically becomes `AWSCURRENT` while its predecessor becomes `AWSPREVIOUS`, and loses `AWSPENDING`.
 //!
 //! The client request token, which is also the version's id, is the same for every attempt with one version of a
-//! credential. Every read names a version or a stage: without one the answer may be an old value.
+//! credential. Every read names a version or a stage, because AWS may otherwise return a stale value.
 
 use std::{collections::HashMap, fmt::Write as _};
 
@@ -12,8 +12,8 @@ use model::{resource::store::Store as Declared, time::Span};
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
-    params::{Description, ParamError, Params},
-    store::{Store, StoreKind, StoredSecret, refused},
+    params::{AccessError, Description, ParamError, Params},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, refused},
 };
 use secrecy::{ExposeSecret, SecretString};
 use sha2::{Digest, Sha256};
@@ -31,8 +31,7 @@ static DESCRIPTION: Description = Description {
     is_open: false,
 };
 
-/// Shortest time between two rotations with which the versions stay within the quota of AWS, which keeps about a hundred of
-/// them for a day.
+/// The shortest rotation period that stays within AWS's quota. AWS keeps versions for a day, and allows about 100.
 const PERIOD_MIN: Span = Span::minutes(15);
 
 pub struct AwsSecretsManager;
@@ -51,9 +50,9 @@ impl StoreKind for AwsSecretsManager {
         DESCRIPTION.is_borrowed(has_access)
     }
 
-    fn check_path(&self, path: &str) -> Result<(), String> {
-        let is_known = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-".contains(c);
-        let is_name = |name: &str| name.len() <= 512 && name.chars().all(is_known);
+    fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-".contains(c);
+        let is_name = |name: &str| name.len() <= 512 && name.chars().all(is_allowed);
         match path.split(':').collect::<Vec<_>>()[..] {
             [name] if is_name(name) => Ok(()),
             ["arn", partition, "secretsmanager", region, account, "secret", name]
@@ -63,8 +62,9 @@ impl StoreKind for AwsSecretsManager {
             {
                 Ok(())
             }
-            _ => Err(format!(
-                "`{path}` is neither the name of a secret at AWS (letters, digits and /_+=.@-, 512 at most) nor the whole ARN of one"
+            _ => Err(SecretPathError::malformed(
+                path,
+                "the name of a secret at AWS (letters, digits and /_+=.@-, 512 at most) or its complete ARN",
             )),
         }
     }
@@ -74,22 +74,23 @@ impl StoreKind for AwsSecretsManager {
         if is_arn(path) {
             return Some(path.to_owned());
         }
-        let is_own = store.access.is_none();
-        is_own.then(|| format!("{:?} {path}", [store.params.get("region"), store.params.get("endpoint_url")]))
+        let uses_ambient_credentials = store.access.is_none();
+        uses_ambient_credentials
+            .then(|| format!("{:?} {path}", [store.params.get("region"), store.params.get("endpoint_url")]))
     }
 
     /// An ARN ends with the name and six random characters.
     fn may_be_same(&self, one: &str, other: &str) -> bool {
         let name = |path: &str| path.rsplit(':').next().unwrap_or_default().to_owned();
-        let is_name_of = |name: &str, drawn: &str| {
-            drawn.strip_prefix(name).is_some_and(|rest| rest.len() == 7 && rest.starts_with('-'))
+        let is_name_of = |name: &str, suffixed: &str| {
+            suffixed.strip_prefix(name).is_some_and(|rest| rest.len() == 7 && rest.starts_with('-'))
         };
         let (one, other) = (name(one), name(other));
         one == other || is_name_of(&one, &other) || is_name_of(&other, &one)
     }
 
-    fn check_access(&self, access: &SecretString) -> Result<(), String> {
-        Access::parse(access).map(drop).map_err(|fault| fault.message)
+    fn check_access(&self, access: &SecretString) -> Result<(), AccessError> {
+        Access::parse(access).map(drop)
     }
 
     fn too_often(&self, period: Span) -> Option<String> {
@@ -107,7 +108,7 @@ impl StoreKind for AwsSecretsManager {
         _: &NodeSettings,
     ) -> Result<Box<dyn Store>, Fault> {
         let settings = settings(store).map_err(|error| refused(store, &error))?;
-        let access = access.map(Access::parse).transpose()?;
+        let access = access.map(Access::parse).transpose().map_err(Fault::permanent)?;
         Ok(Box::new(SecretsManager::new(settings, access).await))
     }
 }
@@ -124,7 +125,7 @@ const CURRENT: &str = "AWSCURRENT";
 const PENDING: &str = "AWSPENDING";
 const PREVIOUS: &str = "AWSPREVIOUS";
 
-/// The error codes that are answers.
+/// Error codes that are expected outcomes rather than failures.
 const MISSING: &str = "ResourceNotFoundException";
 const EXISTS: &str = "ResourceExistsException";
 
@@ -134,8 +135,8 @@ struct SecretsManager {
 }
 
 impl SecretsManager {
-    /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Calls AWS only to
-    /// fetch a role's credentials.
+    /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Calls AWS
+    /// only to fetch a role's credentials.
     async fn new(settings: Settings, access: Option<Access>) -> Self {
         let mut builder = config::Builder::from(&settings.sdk_config(access).await);
         if let Some(url) = settings.endpoint_url() {
@@ -144,7 +145,7 @@ impl SecretsManager {
         Self { client: Client::from_conf(builder.build()) }
     }
 
-    /// What is known of a secret, or `None` when there is none.
+    /// Returns the versions and labels of a secret, or `None` if it does not exist.
     async fn describe(&self, path: &str) -> Result<Option<Stages>, Fault> {
         match self.client.describe_secret().secret_id(path).send().await {
             Ok(described) => Stages::read(described).map(Some),
@@ -156,18 +157,18 @@ impl SecretsManager {
     async fn described(&self, path: &str) -> Result<Stages, Fault> {
         self.describe(path)
             .await?
-            .ok_or_else(|| Fault::retryable("there is no such secret, or none to be seen yet"))
+            .ok_or_else(|| Fault::retryable("the secret does not exist, or is not visible yet"))
     }
 
-    /// Makes a secret without a value.
+    /// Creates a secret without a value.
     async fn create(&self, path: &str) -> Result<(), Fault> {
         if is_arn(path) {
             return Err(Fault::rejected(
-                "there is no secret of this ARN in the region of the store, or its policy does not let this access see it",
+                "no secret has this ARN in the store's region, or its policy hides it from the store's credentials",
             ));
         }
-        let made = self.client.create_secret().name(path).description("Rotated by Revolve").send().await;
-        match made {
+        let created = self.client.create_secret().name(path).description("Rotated by Revolve").send().await;
+        match created {
             Ok(_) => Ok(()),
             Err(error) if client::is(&error, EXISTS) => Ok(()),
             Err(error) => Err(client::fault(&error)),
@@ -180,7 +181,7 @@ impl SecretsManager {
         value.map(SecretString::from).ok_or_else(|| Fault::rejected("a version of the secret is not text"))
     }
 
-    /// Puts a version that waits to be the current one.
+    /// Writes a version with the label `AWSPENDING`.
     async fn put(&self, path: &str, token: &str, value: &SecretString) -> Result<(), Fault> {
         let put = self.client.put_secret_value().secret_id(path).client_request_token(token);
         match put.secret_string(value.expose_secret()).version_stages(PENDING).send().await {
@@ -192,7 +193,7 @@ impl SecretsManager {
         }
     }
 
-    /// Moves a label in one change: from a version, to a version, or both.
+    /// Atomically removes a label from one version and attaches it to another. Either may be omitted.
     async fn label(
         &self,
         path: &str,
@@ -224,7 +225,7 @@ impl Store for SecretsManager {
             ));
         }
         if stages.knows(&token) {
-            // Put by an earlier attempt. Another writer's value under our token must never be promoted.
+            // An earlier attempt wrote this version. Another writer's value under our token must never be promoted.
             return match bundle.same_login(&self.value(path, &token).await?) {
                 true => Ok(()),
                 false => Err(Fault::permanent("this version was written before, with another value")),
@@ -249,20 +250,22 @@ impl Store for SecretsManager {
         Ok(Some(StoredSecret { data, mark: current.unwrap_or_default().to_owned() }))
     }
 
-    async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        if held.mark.is_empty() {
+    async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        if stored.mark.is_empty() {
             self.stage(path, bundle).await?;
             return self.promote(path, bundle).await;
         }
-        let (token, stages) = (token_after(bundle, &held.mark), self.described(path).await?);
-        if stages.on(CURRENT)? != Some(held.mark.as_str()) {
-            return Err(Fault::retryable("somebody else has moved the label since: it is read again"));
+        let (token, stages) = (token_after(bundle, &stored.mark), self.described(path).await?);
+        if stages.on(CURRENT)? != Some(stored.mark.as_str()) {
+            return Err(Fault::retryable(
+                "another writer has moved the label: the secret will be read again",
+            ));
         }
         if !stages.knows(&token) {
-            let bundle = bundle.keeping_address_of(held.data.as_ref())?;
-            self.put(path, &token, &bundle.to_json_beside(held.data.as_ref())).await?;
+            let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
+            self.put(path, &token, &bundle.to_json_beside(stored.data.as_ref())).await?;
         }
-        self.label(path, CURRENT, Some(&held.mark), Some(&token)).await?;
+        self.label(path, CURRENT, Some(&stored.mark), Some(&token)).await?;
         self.label(path, PENDING, Some(&token), None).await
     }
 
@@ -271,7 +274,7 @@ impl Store for SecretsManager {
         let stages = self.described(path).await?;
         let current = stages.on(CURRENT)?;
         if current != Some(token.as_str()) {
-            // Names the version that loses the label: had another writer moved it since, AWS would refuse.
+            // Name the version that loses the label, so that AWS rejects the call if another writer has moved it.
             self.label(path, CURRENT, current, Some(&token)).await?;
         }
         if stages.on(PENDING)? == Some(token.as_str()) {
@@ -279,7 +282,7 @@ impl Store for SecretsManager {
         }
         let stages = self.described(path).await?;
         if stages.on(CURRENT)? != Some(token.as_str()) || stages.on(PENDING)? == Some(token.as_str()) {
-            return Err(Fault::retryable("the labels were moved and do not show it yet"));
+            return Err(Fault::retryable("the labels were moved, but the change is not visible yet"));
         }
         Ok(())
     }
@@ -288,17 +291,17 @@ impl Store for SecretsManager {
         let candidate = token(candidate);
         let Some(stages) = self.describe(path).await? else { return Ok(()) };
         if stages.on(CURRENT)? == Some(candidate.as_str()) {
-            let mut known = current.map(token).filter(|token| stages.knows(token));
-            // The version before ours may be one that somebody else wrote, such as the same login with a new host.
+            let mut recorded = current.map(token).filter(|token| stages.knows(token));
+            // The previous version may come from another writer, for example with the same login and a new host.
             let previous = stages.on(PREVIOUS)?;
             if let (Some(current), Some(previous)) = (current, previous)
                 && current.same_login(&self.value(path, previous).await?)
             {
-                known = None;
+                recorded = None;
             }
-            let back = known.as_deref().or(previous);
-            if let Some(back) = back.filter(|back| *back != candidate) {
-                self.label(path, CURRENT, Some(&candidate), Some(back)).await?;
+            let rollback_to = recorded.as_deref().or(previous);
+            if let Some(rollback_to) = rollback_to.filter(|rollback_to| *rollback_to != candidate) {
+                self.label(path, CURRENT, Some(&candidate), Some(rollback_to)).await?;
             }
         }
         // Read again: moving one label moves another.
@@ -312,7 +315,7 @@ impl Store for SecretsManager {
     }
 }
 
-/// Which version bears which labels.
+/// The staging labels of each version of a secret.
 struct Stages {
     of: HashMap<String, Vec<String>>,
     rotated_by_aws: bool,
@@ -321,7 +324,7 @@ struct Stages {
 impl Stages {
     fn read(described: DescribeSecretOutput) -> Result<Self, Fault> {
         if described.deleted_date.is_some() {
-            return Err(Fault::rejected("the secret is about to be deleted: restore it (RestoreSecret)"));
+            return Err(Fault::rejected("the secret is scheduled for deletion: restore it (RestoreSecret)"));
         }
         Ok(Self {
             rotated_by_aws: described.rotation_enabled.unwrap_or_default(),
@@ -333,20 +336,20 @@ impl Stages {
         self.of.contains_key(version)
     }
 
-    /// The one version that bears `label`.
+    /// Returns the version that has `label`. Fails if several have it.
     fn on(&self, label: &str) -> Result<Option<&str>, Fault> {
-        let bears = |labels: &Vec<String>| labels.iter().any(|one| one == label);
-        let mut bearers =
-            self.of.iter().filter(|(_, labels)| bears(labels)).map(|(version, _)| version.as_str());
-        match (bearers.next(), bearers.next()) {
-            (bearer, None) => Ok(bearer),
-            (_, Some(_)) => Err(Fault::rejected(format!("two versions bear the label {label}"))),
+        let has_label = |labels: &Vec<String>| labels.iter().any(|one| one == label);
+        let mut versions =
+            self.of.iter().filter(|(_, labels)| has_label(labels)).map(|(version, _)| version.as_str());
+        match (versions.next(), versions.next()) {
+            (version, None) => Ok(version),
+            (_, Some(_)) => Err(Fault::rejected(format!("two versions have the label {label}"))),
         }
     }
 }
 
-/// The client request token of a version: the same for every attempt, in the form of a UUID. It covers all that the
-/// bundle says but the password, so a target that moved gets a version of its own.
+/// Derives the client request token of a version, formatted as a UUID. It is the same for every attempt. It covers the
+/// whole bundle except the password, so a target that has moved gets a new version.
 fn token(bundle: &Bundle) -> String {
     let address = &bundle.address;
     as_uuid(&[
@@ -361,7 +364,7 @@ fn token(bundle: &Bundle) -> String {
     ])
 }
 
-/// The same for a version that is put again, where somebody had written `replaced`.
+/// Derives the token for a version that is written again, over the version `replaced` from another writer.
 fn token_after(bundle: &Bundle, replaced: &str) -> String {
     as_uuid(&["revolve-client-request-token-again", &token(bundle), replaced])
 }
@@ -369,13 +372,13 @@ fn token_after(bundle: &Bundle, replaced: &str) -> String {
 fn as_uuid(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
-        // With its length, so that no two sequences of parts read alike.
+        // Prefix each part with its length, so that different sequences of parts hash differently.
         hash.update(u64::try_from(part.len()).unwrap_or(u64::MAX).to_be_bytes());
         hash.update(part.as_bytes());
     }
     let mut text = String::with_capacity(36);
-    for (place, byte) in hash.finalize().iter().take(16).enumerate() {
-        if matches!(place, 4 | 6 | 8 | 10) {
+    for (index, byte) in hash.finalize().iter().take(16).enumerate() {
+        if matches!(index, 4 | 6 | 8 | 10) {
             text.push('-');
         }
         write!(text, "{byte:02x}").expect("a string can be written to");
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bundle_reads_as_aws_writes_database_secrets() {
+    fn a_bundle_uses_the_aws_format_for_database_secrets() {
         let bundle = bundle(3, "db", "p\"q");
         let json = bundle.to_json();
         let read: serde_json::Value = serde_json::from_str(json.expose_secret()).unwrap();

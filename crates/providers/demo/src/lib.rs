@@ -1,4 +1,4 @@
-//! The demo service as a target: any number of passwords for a user at once, each with its own sessions.
+//! The `demo` target. A user can have any number of passwords at once, each with its own sessions.
 
 mod service;
 
@@ -11,7 +11,7 @@ use provider_sdk::{
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TEMPORARY_PREFIX, TemporaryUser,
     TemporaryUsers,
     params::{Description, Form, Param, ParamError, Params},
-    target::{TargetKind, refused},
+    target::{AccountNameError, StrategyError, TargetKind, refused},
 };
 use tokio::{
     io::{AsyncWriteExt, BufReader},
@@ -47,7 +47,7 @@ impl TargetKind for Demo {
         Settings::parse(&target.params).map(drop)
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         supports(strategy)
     }
 
@@ -95,18 +95,20 @@ impl Settings {
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), String> {
+fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
     match strategy {
-        Strategy::Overlapping { username } => check_user(username),
+        Strategy::Overlapping { username } => Ok(check_user(username)?),
         Strategy::SingleUser { .. } | Strategy::AlternatingUsers { .. } => {
-            Err("the demo service keeps several passwords for a user: use overlapping".into())
+            Err(StrategyError::NeedsOverlapping {
+                reason: "the demo service keeps several passwords for a user",
+            })
         }
     }
 }
 
-fn check_user(name: &str) -> Result<(), String> {
+fn check_user(name: &str) -> Result<(), AccountNameError> {
     if name.is_empty() || name.len() > 63 || name.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err(format!("`{name}` cannot be a user: use 1 to 63 bytes without spaces"));
+        return Err(AccountNameError::invalid(name, "a user", "use 1 to 63 bytes without spaces"));
     }
     Ok(())
 }
@@ -128,24 +130,24 @@ impl DemoProvider {
                 return Err(Fault::wrong_credential(format!("the administrative user `{name}` is refused")));
             }
         }
-        let answer =
+        let response =
             session.ask(Zeroizing::new(command)).await.map_err(|fault| Fault::lost(fault.message))?;
-        match answer.strip_prefix("ERROR ") {
-            Some(why) => Err(Fault::rejected(format!("the demo service answered: {why}"))),
-            None => Ok(answer),
+        match response.strip_prefix("ERROR ") {
+            Some(reason) => Err(Fault::rejected(format!("the demo service responded: {reason}"))),
+            None => Ok(response),
         }
     }
 }
 
 #[async_trait]
 impl Provider for DemoProvider {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let refused = wanted.strategy.map(supports).and_then(Result::err);
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let refused = requirements.strategy.map(supports).and_then(Result::err);
         Ok(refused.map(PreflightIssue::refused).into_iter().collect())
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        wanted.strategy.map_or(Ok(()), supports).map_err(Fault::permanent)
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        requirements.strategy.map_or(Ok(()), supports).map_err(Fault::permanent)
     }
 
     async fn probe(&self, login: &Login) -> Probe {
@@ -154,35 +156,35 @@ impl Provider for DemoProvider {
             session.login(login).await
         };
         match attempt.await {
-            Ok(answer) if answer == "OK" => Probe::Live,
-            Ok(answer) if answer == "REFUSED" => Probe::Refused("refused by the demo service".into()),
-            Ok(_) => Probe::Unknown(Fault::retryable("the demo service gave an unknown answer")),
+            Ok(response) if response == "OK" => Probe::Live,
+            Ok(response) if response == "REFUSED" => Probe::Refused("refused by the demo service".into()),
+            Ok(_) => Probe::Unknown(Fault::retryable("the demo service sent an unknown response")),
             Err(fault) => Probe::Unknown(fault),
         }
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let login = installing.login;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = request.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
         self.command(format!("ADD {} {}", login.principal, hex(login))).await?;
         Ok(format!("`{}` has one more password", login.principal))
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        let login = ending.login;
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        let login = request.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
         self.command(format!("DROP {} {}", login.principal, hex(login))).await?;
         Ok(format!("`{}` has one password less", login.principal))
     }
 
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        let login = ending.login;
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        let login = request.login;
         check_user(&login.principal).map_err(Fault::permanent)?;
-        let answer = self.command(format!("CUT {} {}", login.principal, hex(login))).await?;
-        let count = answer.strip_prefix("CUT ").and_then(|count| count.parse::<u64>().ok());
+        let response = self.command(format!("CUT {} {}", login.principal, hex(login))).await?;
+        let count = response.strip_prefix("CUT ").and_then(|count| count.parse::<u64>().ok());
         count
             .map(ClosedSessions::from)
-            .ok_or_else(|| Fault::retryable("the demo service gave an unknown answer"))
+            .ok_or_else(|| Fault::retryable("the demo service sent an unknown response"))
     }
 
     fn temporary_users(&self) -> &dyn TemporaryUsers {
@@ -208,7 +210,7 @@ impl TemporaryUsers for DemoProvider {
     }
 }
 
-/// The password's digest: administrators' commands carry no password.
+/// Returns the password's digest in hex. Administrative commands never carry the password itself.
 fn hex(login: &Login) -> String {
     hex::encode(digest(login.password()))
 }
@@ -217,13 +219,16 @@ struct Session(BufReader<TcpStream>);
 
 impl Session {
     async fn open(settings: &Settings) -> Result<Self, Fault> {
-        let place = (settings.host.as_str(), settings.port);
-        match timeout(ANSWER_WITHIN, TcpStream::connect(place)).await {
+        let address = (settings.host.as_str(), settings.port);
+        match timeout(ANSWER_WITHIN, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => Ok(Self(BufReader::new(stream))),
             Ok(Err(error)) => {
                 Err(Fault::unreachable(format!("{}:{}: {error}", settings.host, settings.port)))
             }
-            Err(_) => Err(Fault::unreachable(format!("{}:{}: no answer", settings.host, settings.port))),
+            Err(_) => Err(Fault::unreachable(format!(
+                "{}:{}: the connection timed out",
+                settings.host, settings.port
+            ))),
         }
     }
 
@@ -235,15 +240,15 @@ impl Session {
     async fn ask(&mut self, text: impl Into<Zeroizing<String>>) -> Result<String, Fault> {
         let mut text = text.into();
         text.push('\n');
-        let asked = async {
+        let exchange = async {
             self.0.get_mut().write_all(text.as_bytes()).await?;
             line(&mut self.0).await
         };
-        match timeout(ANSWER_WITHIN, asked).await {
-            Ok(Ok(Some(answer))) => Ok(answer.to_string()),
+        match timeout(ANSWER_WITHIN, exchange).await {
+            Ok(Ok(Some(response))) => Ok(response.to_string()),
             Ok(Ok(None)) => Err(Fault::unreachable("the demo service closed the connection")),
             Ok(Err(error)) => Err(Fault::unreachable(format!("the demo service: {error}"))),
-            Err(_) => Err(Fault::unreachable("the demo service gave no answer in time")),
+            Err(_) => Err(Fault::unreachable("the demo service did not respond in time")),
         }
     }
 }

@@ -1,18 +1,18 @@
-//! The demo service: a small credential-checking TCP server, so that the whole product can be seen at work without
-//! any other server. It speaks lines, keeps live sessions, and knows its users by digests alone.
+//! The demo service: a small TCP server that checks passwords, so that Revolve can be tried without any other server.
+//! It has a line-based protocol, tracks open sessions, and stores only the digests of passwords.
 //!
 //! ```text
 //! LOGIN <user> <password>         → OK | REFUSED             then, in the session:
 //! PING                            → PONG
 //! QUIT                            → BYE
-//! ADD <user> <digest> [<until>]   → OK                       administrator: honour one more password
-//! DROP <user> <digest>            → OK                       administrator: honour it no longer
-//! CUT <user> <digest>             → CUT <n>                  administrator: end the sessions it opened
-//! FORGET <user>                   → OK                       administrator: honour none of the user's passwords
+//! ADD <user> <digest> [<until>]   → OK                       administrator: add a password
+//! DROP <user> <digest>            → OK                       administrator: remove a password
+//! CUT <user> <digest>             → CUT <n>                  administrator: close the sessions opened with it
+//! FORGET <user>                   → OK                       administrator: remove all of the user's passwords
 //! ```
-//! A digest is SHA-256 in hexadecimal, and passwords are random, so no salt is needed. `<until>` is an instant in
-//! milliseconds since 1970, by the service's clock. Users may not contain spaces. It is for one machine: nothing is
-//! encrypted.
+//! A digest is SHA-256 in hexadecimal. Passwords are random, so no salt is needed. `<until>` is Unix time in
+//! milliseconds, by the service's clock. User names may not contain spaces. Nothing is encrypted, so the service is
+//! only meant for local use.
 
 use std::{
     collections::BTreeMap,
@@ -34,21 +34,21 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
-/// Longest line, in bytes.
+/// Maximum line length, in bytes.
 const LINE_BYTES: u64 = 1_024;
-/// Most connections at once; more wait to be accepted.
+/// Maximum number of concurrent connections. Further ones wait to be accepted.
 const CONNECTIONS: usize = 256;
-/// Longest time from connection to login.
+/// How long a client may take to log in after connecting.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a password is known by.
+/// The SHA-256 digest of a password.
 pub(crate) type Digest = [u8; 32];
 
 pub(crate) fn digest(password: &str) -> Digest {
     Sha256::digest(password.as_bytes()).into()
 }
 
-/// A running demo service; it ends, with all its sessions, when this is dropped.
+/// A running demo service. Dropping it stops the service and closes all its sessions.
 #[derive(Debug)]
 pub struct Service {
     address: SocketAddr,
@@ -73,10 +73,10 @@ impl Service {
         self.address
     }
 
-    /// Accepts `login` from now on, as if the administrator had asked: for a service whose state was lost.
+    /// Adds `login` as the `ADD` command would, to restore the state of a service that has lost it.
     pub fn honour(&self, login: &Login) {
-        let honoured = ValidPassword { digest: digest(login.password()), until: None };
-        self.shared.state().users.entry(login.principal.clone()).or_default().push(honoured);
+        let password = ValidPassword { digest: digest(login.password()), until: None };
+        self.shared.state().users.entry(login.principal.clone()).or_default().push(password);
     }
 
     #[must_use]
@@ -132,7 +132,7 @@ impl Drop for Seat {
 
 impl ServiceState {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change is a single call on a map: a panic elsewhere leaves nothing half done.
+        // Every change is a single call on a map, so a panic cannot leave the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -140,32 +140,32 @@ impl ServiceState {
         user == self.admin.0 && equal(&self.admin.1, given)
     }
 
-    fn honours(&self, user: &str, given: &Digest) -> bool {
+    fn honours(&self, user: &str, digest: &Digest) -> bool {
         let now = now();
         let state = self.state();
-        let honoured = state.users.get(user).map(Vec::as_slice).unwrap_or_default();
-        honoured.iter().any(|one| equal(&one.digest, given) && one.until.is_none_or(|until| now < until))
+        let passwords = state.users.get(user).map(Vec::as_slice).unwrap_or_default();
+        passwords.iter().any(|one| equal(&one.digest, digest) && one.until.is_none_or(|until| now < until))
     }
 
-    /// Gives a session its place in the table.
-    fn seat(self: &Arc<Self>, user: &str, given: Digest) -> Seat {
+    /// Adds a session to the table.
+    fn seat(self: &Arc<Self>, user: &str, digest: Digest) -> Seat {
         let mut state = self.state();
         let id = state.next_session;
         state.next_session += 1;
-        state.sessions.insert(id, Session { user: user.to_owned(), digest: given, task: None });
+        state.sessions.insert(id, Session { user: user.to_owned(), digest, task: None });
         Seat { shared: Arc::clone(self), id }
     }
 
     fn add(&self, user: &str, digest: Digest, until: Option<Time>) {
         let mut state = self.state();
-        let honoured = state.users.entry(user.to_owned()).or_default();
-        honoured.retain(|one| one.digest != digest);
-        honoured.push(ValidPassword { digest, until });
+        let passwords = state.users.entry(user.to_owned()).or_default();
+        passwords.retain(|one| one.digest != digest);
+        passwords.push(ValidPassword { digest, until });
     }
 
     fn drop_digest(&self, user: &str, digest: &Digest) {
-        if let Some(honoured) = self.state().users.get_mut(user) {
-            honoured.retain(|one| one.digest != *digest);
+        if let Some(passwords) = self.state().users.get_mut(user) {
+            passwords.retain(|one| one.digest != *digest);
         }
     }
 
@@ -177,15 +177,15 @@ impl ServiceState {
 }
 
 async fn accept(listener: TcpListener, shared: Arc<ServiceState>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
-        let permit = Arc::clone(&room).acquire_owned().await.expect("the semaphore is never closed");
+        let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
         while connections.try_join_next().is_some() {}
         let Ok((stream, _)) = listener.accept().await else { continue };
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
-            // A connection that breaks ends like one that is closed.
+            // A broken connection is treated like a closed one.
             drop(serve(stream, shared).await);
             drop(permit);
         });
@@ -207,23 +207,23 @@ async fn serve(stream: TcpStream, shared: Arc<ServiceState>) -> io::Result<()> {
         return administer(&mut read, &mut write, &shared).await;
     }
     // Register before checking, so that a password revoked in between is either refused or disconnected.
-    let seat = shared.seat(user, given);
+    let guard = shared.seat(user, given);
     if !shared.honours(user, &given) {
         return say(&mut write, "REFUSED").await;
     }
-    converse(read, write, seat).await
+    converse(read, write, guard).await
 }
 
-/// Runs a session in a task that can be aborted by its seat.
+/// Runs a session in its own task, so that `CUT` can abort it.
 async fn converse(
     mut read: BufReader<tokio::net::tcp::OwnedReadHalf>,
     mut write: OwnedWriteHalf,
-    seat: Seat,
+    guard: Seat,
 ) -> io::Result<()> {
-    let (shared, id) = (Arc::clone(&seat.shared), seat.id);
+    let (shared, id) = (Arc::clone(&guard.shared), guard.id);
     let mut task = JoinSet::new();
     let handle = task.spawn(async move {
-        let _seat = seat;
+        let _guard = guard;
         say(&mut write, "OK").await?;
         while let Some(line) = line(&mut read).await? {
             match line.as_str() {
@@ -236,7 +236,7 @@ async fn converse(
     });
     match shared.state().sessions.get_mut(&id) {
         Some(session) => session.task = Some(handle),
-        // Cut before it could be reached.
+        // `CUT` removed the session before its abort handle was stored.
         None => handle.abort(),
     }
     match task.join_next().await {
@@ -252,7 +252,7 @@ async fn administer(
 ) -> io::Result<()> {
     while let Some(line) = line(read).await? {
         let words: Vec<&str> = line.split(' ').collect();
-        let answer = match words[..] {
+        let response = match words[..] {
             ["ADD", user, hex] => {
                 parse(hex).map(|digest| shared.add(user, digest, None)).map(|()| "OK".into())
             }
@@ -271,12 +271,12 @@ async fn administer(
             ["QUIT"] => return say(write, "BYE").await,
             _ => None,
         };
-        say(write, &answer.unwrap_or_else(|| "ERROR unknown command".to_owned())).await?;
+        say(write, &response.unwrap_or_else(|| "ERROR unknown command".to_owned())).await?;
     }
     Ok(())
 }
 
-/// The next line without its end, or `None` at the end; a longer one than allowed ends the connection.
+/// Reads the next line without its newline, or `None` at the end of the stream. An overlong line is an error.
 pub(crate) async fn line(read: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<Zeroizing<String>>> {
     let capacity = usize::try_from(LINE_BYTES).expect("a small number");
     let mut text = Zeroizing::new(String::with_capacity(capacity));

@@ -1,8 +1,8 @@
-//! Runs the user's programs for `exec` targets and stores, one program per verb. Each reads one JSON object from stdin and
-//! writes one to stdout. Secrets never appear in arguments or the environment.
+//! Runs the user's programs for `exec` targets and stores, one program per verb. Each reads one JSON object from stdin
+//! and writes one to stdout. Secrets never appear in arguments or the environment.
 //!
-//! A program reports failure with `{"failed": "why", "class": …, "effect": …}`. A non-zero exit without such a report counts
-//! as a retryable failure with unknown effect.
+//! A program reports failure with `{"failed": "why", "class": …, "effect": …}`. A non-zero exit without such a report
+//! counts as a retryable failure with unknown effect.
 
 use std::{
     fs::Metadata,
@@ -41,14 +41,14 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 pub const FOLDER: Param = Param::required(
     "programs",
     Form::Text,
-    "folder that holds the programs, under each node's `exec_folder`",
+    "directory that holds the programs, under each node's `exec_folder`",
 );
 
 /// Reads [`FOLDER`] and rejects a value that escapes the node's `exec_folder`.
 pub fn folder(params: Params<'_>) -> Result<&str, ParamError> {
     let folder = params.required(FOLDER.name)?;
     if folder.starts_with('.') || folder.contains(['/', '\\']) {
-        return Err(ParamError::invalid(FOLDER.name, "it is the name of one folder, without a path"));
+        return Err(ParamError::invalid(FOLDER.name, "it must be the name of one directory, not a path"));
     }
     Ok(folder)
 }
@@ -70,7 +70,7 @@ impl Programs {
     ) -> Result<Self, Fault> {
         let Some(allowed) = &node.exec_folder else {
             let message =
-                "this node runs no programs: name their folder as `exec_folder` in its configuration";
+                "this node is not configured to run programs: set `exec_folder` in its configuration";
             return Err(Fault::unreachable(message));
         };
         // Programs run with this as their working directory, which would break a relative path.
@@ -113,7 +113,7 @@ fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Fault> {
         return Ok(());
     }
     let message = format!(
-        "`{}` could be changed by others: it must belong to root or to the user of the node, and nobody else may write it",
+        "`{}` could be changed by others: it must belong to root or to the user of the node, and be writable only by its owner",
         path.display()
     );
     Err(Fault::unreachable(message))
@@ -154,7 +154,7 @@ enum ReportedEffect {
 pub trait Reply: DeserializeOwned {
     /// An example, shown when a program's output does not parse.
     const FORM: &'static str;
-    /// Whether the reply holds a new secret, which redaction cannot know.
+    /// Whether the output contains a new secret, which cannot be redacted because it is not known yet.
     const IS_SECRET: bool = false;
 }
 
@@ -188,37 +188,39 @@ impl Program<'_> {
     /// Runs the program with the shared and the given input. Redacts known secrets in its output.
     pub async fn ask<T: Reply>(
         &self,
-        asked: Value,
+        fields: Value,
         sensitive: &[(&str, &dyn SecretInput)],
     ) -> Result<T, Fault> {
-        let input = self.input(asked, sensitive);
-        let (status, answer, errors) = self.run(&input).await?;
-        if let Ok(failed) = serde_json::from_slice::<FailureReport>(&answer) {
+        let input = self.input(fields, sensitive);
+        let (status, output, errors) = self.run(&input).await?;
+        if let Ok(failed) = serde_json::from_slice::<FailureReport>(&output) {
             return Err(self.refused(&failed, sensitive));
         }
-        let unclear = |message| Err(Fault { effect: Effect::Unknown, ..Fault::retryable(message) });
+        let unknown_effect = |message| Err(Fault { effect: Effect::Unknown, ..Fault::retryable(message) });
         if !status.success() {
             let errors = String::from_utf8_lossy(&errors);
             let last = errors.lines().rfind(|line| !line.trim().is_empty());
-            let said = match last {
-                None => "it said nothing".to_owned(),
-                Some(_) if T::IS_SECRET => "what it said may hold the new value and is not shown".to_owned(),
+            let detail = match last {
+                None => "it wrote no error message".to_owned(),
+                Some(_) if T::IS_SECRET => {
+                    "its error output may contain the new value and is not shown".to_owned()
+                }
                 Some(last) => self.redact(last.trim(), sensitive),
             };
-            return unclear(format!("`{}` failed with {status}: {said}", self.verb));
+            return unknown_effect(format!("`{}` failed with {status}: {detail}", self.verb));
         }
         let parsed = if T::IS_SECRET {
-            serde_json::from_slice(&answer)
+            serde_json::from_slice(&output)
         } else {
-            serde_json::from_slice(&answer)
-                .and_then(|answer| serde_json::from_value(self.redact_json(answer, sensitive)))
+            serde_json::from_slice(&output)
+                .and_then(|output| serde_json::from_value(self.redact_json(output, sensitive)))
         };
         // The parser's error could quote a secret from the output.
-        parsed.or_else(|_| unclear(format!("`{}` has to answer with JSON such as {}", self.verb, T::FORM)))
+        parsed.or_else(|_| unknown_effect(format!("`{}` must print JSON such as {}", self.verb, T::FORM)))
     }
 
-    fn redact_json(&self, answer: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Value {
-        match answer {
+    fn redact_json(&self, output: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Value {
+        match output {
             Value::String(text) => self.redact(&text, sensitive).into(),
             Value::Array(items) => items.into_iter().map(|item| self.redact_json(item, sensitive)).collect(),
             Value::Object(fields) => {
@@ -228,12 +230,12 @@ impl Program<'_> {
         }
     }
 
-    fn input(&self, asked: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Zeroizing<Vec<u8>> {
+    fn input(&self, fields: Value, sensitive: &[(&str, &dyn SecretInput)]) -> Zeroizing<Vec<u8>> {
         let mut input = self.of.common.clone();
         input.insert("verb".to_owned(), self.verb.into());
         input.insert("access".to_owned(), secrets(&self.of.access));
-        if let Value::Object(asked) = asked {
-            input.extend(asked);
+        if let Value::Object(fields) = fields {
+            input.extend(fields);
         }
         input.extend(sensitive.iter().map(|(name, it)| ((*name).to_owned(), it.to_value())));
         // Shell scripts match on text, so the field order must be stable.
@@ -249,7 +251,7 @@ impl Program<'_> {
         let child = command.spawn();
         let child = child.map_err(|error| {
             let path = self.path.display();
-            Fault::unreachable(format!("`{path}` cannot be started, see its first line: {error}"))
+            Fault::unreachable(format!("failed to start `{path}`, check its `#!` line: {error}"))
         })?;
         let mut running = ProcessGuard(child);
         let lost = |error: io::Error| Fault::lost(format!("`{}`: {error}", self.verb));
@@ -259,22 +261,18 @@ impl Program<'_> {
             let _ = stdin.write_all(input).await;
             drop(stdin);
         };
-        let (mut answer, mut errors) = (Zeroizing::new(Vec::new()), Vec::new());
-        let ((), answered, errors_read) = tokio::join!(
+        let (mut output, mut errors) = (Zeroizing::new(Vec::new()), Vec::new());
+        let ((), output_read, errors_read) = tokio::join!(
             write,
-            read(stdout, STDOUT_BYTES, &mut answer),
+            read(stdout, STDOUT_BYTES, &mut output),
             read(stderr, STDERR_BYTES, &mut errors)
         );
         errors_read.map_err(lost)?;
-        if !answered.map_err(lost)? {
-            return Err(Fault::lost(format!(
-                "`{}` answered more than {} KiB",
-                self.verb,
-                STDOUT_BYTES >> 10
-            )));
+        if !output_read.map_err(lost)? {
+            return Err(Fault::lost(format!("`{}` printed more than {} KiB", self.verb, STDOUT_BYTES >> 10)));
         }
         let status = running.0.wait().await.map_err(lost)?;
-        Ok((status, answer, errors))
+        Ok((status, output, errors))
     }
 
     fn refused(&self, failed: &FailureReport, sensitive: &[(&str, &dyn SecretInput)]) -> Fault {
@@ -301,9 +299,9 @@ fn secrets(material: &Material) -> Value {
     material.iter().map(|(name, secret)| (name.to_owned(), Value::from(secret.expose_secret()))).collect()
 }
 
-/// Drains the stream and keeps the first `most` bytes. Returns whether everything fitted.
-async fn read(stream: impl AsyncRead + Unpin, most: u64, into: &mut Vec<u8>) -> io::Result<bool> {
-    let mut stream = stream.take(most);
+/// Drains the stream and keeps the first `max_bytes`. Returns whether everything fitted.
+async fn read(stream: impl AsyncRead + Unpin, max_bytes: u64, into: &mut Vec<u8>) -> io::Result<bool> {
+    let mut stream = stream.take(max_bytes);
     stream.read_to_end(into).await?;
     let mut rest = stream.into_inner();
     Ok(tokio::io::copy(&mut rest, &mut tokio::io::sink()).await? == 0)
@@ -316,7 +314,7 @@ impl ProcessGuard {
     fn pipes(
         &mut self,
     ) -> (tokio::process::ChildStdin, tokio::process::ChildStdout, tokio::process::ChildStderr) {
-        let piped = "all three were asked to be pipes";
+        let piped = "stdin, stdout and stderr are piped";
         (
             self.0.stdin.take().expect(piped),
             self.0.stdout.take().expect(piped),
@@ -331,7 +329,7 @@ impl Drop for ProcessGuard {
         if let Some(id) = self.0.id().and_then(|id| i32::try_from(id).ok())
             && let Err(error) = killpg(Pid::from_raw(id), Signal::SIGKILL)
         {
-            tracing::debug!(%error, "a program had ended by itself");
+            tracing::debug!(%error, "failed to kill a program that had already exited");
         }
     }
 }

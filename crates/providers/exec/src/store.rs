@@ -1,13 +1,13 @@
-//! The `exec` store, for systems without a built-in kind. It runs one user program per verb from the node's `exec_folder`
-//! (see `program.rs`).
+//! The `exec` store, for systems without a built-in kind. It runs one user program per verb from the node's
+//! `exec_folder` (see `program.rs`).
 
 use async_trait::async_trait;
 use model::resource::store::Store as Declared;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
-    params::{Description, ParamError, Params},
-    store::{Store, StoreKind, StoredSecret, refused, secrets},
+    params::{AccessError, Description, ParamError, Params},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, refused, secrets},
 };
 use secrecy::SecretString;
 use serde::Deserialize;
@@ -46,18 +46,18 @@ impl StoreKind for Exec {
         false
     }
 
-    fn check_path(&self, path: &str) -> Result<(), String> {
+    fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
         if path.len() <= PATH_BYTES && !path.contains(char::is_control) {
             return Ok(());
         }
-        Err(format!("the name is longer than {PATH_BYTES} bytes, or has control characters"))
+        Err(SecretPathError::TooLongOrUnprintable { max_bytes: PATH_BYTES })
     }
 
     fn place(&self, store: &Declared, path: &str) -> Option<String> {
         Some(format!("{:?} {path}", store.params))
     }
 
-    fn check_access(&self, access: &SecretString) -> Result<(), String> {
+    fn check_access(&self, access: &SecretString) -> Result<(), AccessError> {
         secrets(access).map(drop)
     }
 
@@ -79,13 +79,13 @@ impl StoreKind for Exec {
 struct Place(Programs);
 
 impl Place {
-    /// What the secret holds, as far as a `read` program tells. Without one, its address cannot be kept.
+    /// Returns the secret's content if there is a `read` program. Without one, the secret cannot keep its own address.
     async fn held(&self, path: &str) -> Result<Option<SecretString>, Fault> {
-        Ok(self.read(path).await?.and_then(|held| held.data))
+        Ok(self.read(path).await?.and_then(|stored| stored.data))
     }
 }
 
-/// Beside a failure there is nothing that Revolve has to know.
+/// The output of a program that only reports success or failure.
 #[derive(Deserialize)]
 struct Done {}
 
@@ -93,7 +93,7 @@ impl Reply for Done {
     const FORM: &'static str = "{}";
 }
 
-/// What consumers read.
+/// The output of the `read` program.
 #[derive(Deserialize)]
 struct Current {
     secret: Option<Map<String, Value>>,
@@ -130,9 +130,9 @@ impl Store for Place {
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let held = self.held(path).await?;
-        let current = current.map(|current| current.keeping_address_of(held.as_ref())).transpose()?;
-        let candidate = &match (candidate.keeping_address_of(held.as_ref())?, &current) {
+        let stored = self.held(path).await?;
+        let current = current.map(|current| current.keeping_address_of(stored.as_ref())).transpose()?;
+        let candidate = &match (candidate.keeping_address_of(stored.as_ref())?, &current) {
             (candidate, Some(_)) => candidate,
             (candidate, None) => candidate.without_kept_values(),
         };

@@ -1,5 +1,5 @@
-//! The `exec` target, for systems without a built-in kind. It runs one user program per verb from the node's `exec_folder`
-//! (see `program.rs`).
+//! The `exec` target, for systems without a built-in kind. It runs one user program per verb from the node's
+//! `exec_folder` (see `program.rs`).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use provider_sdk::{
     bundle::KEYS,
     params::{Description, Form, Param, ParamError, Params},
     secret::PASSWORD,
-    target::{TargetKind, refused},
+    target::{StrategyError, TargetKind, refused},
     values::{DATABASE, OVERLAP, PORT, VALUE, Values},
 };
 use secrecy::{ExposeSecret as _, SecretString};
@@ -51,7 +51,7 @@ impl TargetKind for Exec {
         Settings::parse(&target.params)?.values.check_roles(target)
     }
 
-    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         values(target).supports(strategy)
     }
 
@@ -188,30 +188,32 @@ impl Reply for Cut {
 }
 
 impl System {
-    /// The programs without which rotations, or grants, would come to a halt.
-    fn missing(&self, wanted: Requirements<'_>) -> impl Iterator<Item = PreflightIssue> {
-        let value: &[_] = match self.values.origin {
+    /// Reports each missing program that rotations or grants need.
+    fn missing(&self, requirements: Requirements<'_>) -> impl Iterator<Item = PreflightIssue> {
+        let for_values: &[_] = match self.values.origin {
             Origin::Generated => &["install"],
             Origin::Issued => &["issue", "list"],
         };
-        let lends: &[_] = if wanted.break_glass_roles.is_empty() { &[] } else { &["lend", "remove"] };
-        let needed = ["probe", "retire"].iter().chain(value).chain(lends);
+        let for_grants: &[_] =
+            if requirements.break_glass_roles.is_empty() { &[] } else { &["lend", "remove"] };
+        let needed = ["probe", "retire"].iter().chain(for_values).chain(for_grants);
         needed
             .filter_map(|verb| self.programs.required(verb).err())
             .map(|fault| PreflightIssue::blocking(fault.message))
     }
 
-    async fn find(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let missing: Vec<_> = self.missing(wanted).collect();
+    async fn find(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let missing: Vec<_> = self.missing(requirements).collect();
         if !missing.is_empty() {
             return Ok(missing);
         }
         let Some(check) = self.programs.optional("check")? else { return Ok(Vec::new()) };
-        let strategy = wanted.strategy.map(Strategy::as_str);
-        let accounts = wanted.strategy.map(Strategy::usernames).unwrap_or_default();
-        let asked = json!({ "strategy": strategy, "accounts": accounts, "roles": wanted.break_glass_roles });
-        let found: CheckOutput = check.ask(asked, &[]).await?;
-        Ok(found.obstacles.into_iter().map(PreflightIssue::from).collect())
+        let strategy = requirements.strategy.map(Strategy::as_str);
+        let accounts = requirements.strategy.map(Strategy::usernames).unwrap_or_default();
+        let input =
+            json!({ "strategy": strategy, "accounts": accounts, "roles": requirements.break_glass_roles });
+        let output: CheckOutput = check.ask(input, &[]).await?;
+        Ok(output.obstacles.into_iter().map(PreflightIssue::from).collect())
     }
 }
 
@@ -227,14 +229,14 @@ impl From<Obstruction> for PreflightIssue {
 
 #[async_trait]
 impl Provider for System {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        self.find(wanted).await
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        self.find(requirements).await
     }
 
     async fn probe(&self, login: &Login) -> Probe {
-        let asked =
+        let probe =
             async { self.programs.required("probe")?.ask::<Answer>(json!({}), &[("login", login)]).await };
-        match asked.await {
+        match probe.await {
             Ok(Answer { answer: Word::Live, .. }) => Probe::Live,
             Ok(Answer { answer: Word::Admitted, why }) => Probe::Admitted(why),
             Ok(Answer { answer: Word::Refused, why }) => Probe::Refused(why),
@@ -242,24 +244,24 @@ impl Provider for System {
         }
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let InstallRequest { login, needed_until, .. } = *installing;
-        let asked = json!({ "needed_until": needed_until.to_string() });
-        let Note { note } = self.programs.required("install")?.ask(asked, &[("login", login)]).await?;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let InstallRequest { login, needed_until, .. } = *request;
+        let input = json!({ "needed_until": needed_until.to_string() });
+        let Note { note } = self.programs.required("install")?.ask(input, &[("login", login)]).await?;
         Ok(note)
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        if let Some(note) = self.values.replaced(ending) {
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        if let Some(note) = self.values.replaced(request) {
             return Ok(note);
         }
-        let Note { note } = self.programs.required("retire")?.ask(json!({}), &logins(ending)).await?;
+        let Note { note } = self.programs.required("retire")?.ask(json!({}), &logins(request)).await?;
         Ok(note)
     }
 
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         let Some(sever) = self.programs.optional("sever")? else { return Ok(ClosedSessions::default()) };
-        let Cut { sessions } = sever.ask(json!({}), &logins(ending)).await?;
+        let Cut { sessions } = sever.ask(json!({}), &logins(request)).await?;
         Ok(sessions.into())
     }
 
@@ -283,17 +285,17 @@ impl Provider for System {
 #[async_trait]
 impl KeyIssuer for System {
     async fn issue_key(&self, account: &str, key: &str) -> Result<Login, Fault> {
-        let asked = json!({ "account": account, "key": key });
-        let issued: IssueOutput = self.programs.required("issue")?.ask(asked, &[]).await?;
+        let input = json!({ "account": account, "key": key });
+        let issued: IssueOutput = self.programs.required("issue")?.ask(input, &[]).await?;
         if issued.principal.is_empty()
             || issued.secrets.values().all(|secret| secret.expose_secret().is_empty())
         {
-            return Err(Fault::lost("`issue` answered without a principal or without secrets"));
+            return Err(Fault::lost("the output of `issue` lacks a principal or secrets"));
         }
-        // In stores, and for a shell, they stand beside the fields of the bundle.
+        // Secrets appear next to the bundle's fields, both in stores and as shell variables.
         if let Some(name) = issued.secrets.keys().find(|name| !is_free(name)) {
             return Err(Fault::lost(format!(
-                "`issue` calls a secret `{name}`: use letters, digits and `_`, and none of {}",
+                "`issue` returned the invalid secret name `{name}`: use letters, digits and `_`, and none of {}",
                 KEYS.join(", ")
             )));
         }
@@ -310,9 +312,9 @@ impl KeyIssuer for System {
 #[async_trait]
 impl TemporaryUsers for System {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        let asked = json!({ "role": temporary.role, "valid_until": temporary.valid_until.to_string() });
+        let input = json!({ "role": temporary.role, "valid_until": temporary.valid_until.to_string() });
         let Note { note } =
-            self.programs.required("lend")?.ask(asked, &[("login", &temporary.login)]).await?;
+            self.programs.required("lend")?.ask(input, &[("login", &temporary.login)]).await?;
         Ok(note)
     }
 
@@ -320,8 +322,8 @@ impl TemporaryUsers for System {
         if !principal.starts_with(TEMPORARY_PREFIX) {
             return Err(Fault::permanent(format!("`{principal}` is not a temporary user")));
         }
-        let asked = json!({ "principal": principal, "role": role });
-        let Note { note } = self.programs.required("remove")?.ask(asked, &[]).await?;
+        let input = json!({ "principal": principal, "role": role });
+        let Note { note } = self.programs.required("remove")?.ask(input, &[]).await?;
         Ok(note)
     }
 }
@@ -336,8 +338,8 @@ impl AccountControl for System {
 #[async_trait]
 impl Inspector for System {
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        let is_there = self.programs.optional("sever")?.is_some();
-        Ok((!is_there).then(|| "there is no program `sever`: open sessions go on".to_owned()))
+        let has_sever = self.programs.optional("sever")?.is_some();
+        Ok((!has_sever).then(|| "there is no program `sever`: open sessions go on".to_owned()))
     }
 }
 
@@ -349,9 +351,9 @@ fn is_free(name: &str) -> bool {
         && (name == PASSWORD || !KEYS.contains(&name))
 }
 
-fn logins<'a>(ending: &RetireRequest<'a>) -> Vec<(&'static str, &'a dyn SecretInput)> {
-    let survivor = ending.survivor.map(|survivor| ("survivor", survivor as &dyn SecretInput));
-    [("login", ending.login as &dyn SecretInput)].into_iter().chain(survivor).collect()
+fn logins<'a>(request: &RetireRequest<'a>) -> Vec<(&'static str, &'a dyn SecretInput)> {
+    let survivor = request.survivor.map(|survivor| ("survivor", survivor as &dyn SecretInput));
+    [("login", request.login as &dyn SecretInput)].into_iter().chain(survivor).collect()
 }
 
 #[cfg(test)]

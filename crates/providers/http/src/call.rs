@@ -21,33 +21,38 @@ use crate::{
     template::{Bindings, Template, percent_encoded},
 };
 
-/// Longest wait that a busy service may ask for within one attempt; for a longer one the attempt fails and is repeated later.
+/// The longest `Retry-After`, in seconds, that is honoured within one attempt. A longer one fails the attempt, which is
+/// retried later.
 const PATIENCE_S: u64 = 5;
-/// Most waits within one attempt.
+/// Maximum number of such waits within one attempt.
 const WAITS: u32 = 2;
 
 pub struct Caller {
     pub http: Http,
-    /// What all paths begin with, without a `/` at its end.
+    /// The base URL, without a trailing slash.
     pub url: String,
     pub params: BTreeMap<String, String>,
     pub access: Material,
 }
 
 impl Caller {
-    /// Sends a request, and answers what came back with a status of success.
+    /// Sends a request, and fails unless the response has a success status.
     pub async fn ask(&self, request: &Request, variables: &[(&'static str, &str)]) -> Result<Reply, Fault> {
         let reply = self.send(request, variables).await?;
         if request.succeeds(reply.status) { Ok(reply) } else { Err(self.refusal(request, variables, &reply)) }
     }
 
-    /// Sends a request, and answers whatever came back.
+    /// Sends a request and returns the response, whatever its status. Retries after a short `Retry-After`.
     pub async fn send(&self, request: &Request, variables: &[(&'static str, &str)]) -> Result<Reply, Fault> {
-        let within = |fault: Fault| fault.within(&format!("`{}`", request.verb.as_str()));
-        let given = self.given(variables);
+        let with_verb = |fault: Fault| fault.within(&format!("`{}`", request.verb.as_str()));
+        let bindings = self.given(variables);
         let mut waits = 0;
         loop {
-            let reply = self.http.send(self.built(request, &given).map_err(within)?).await.map_err(within)?;
+            let reply = self
+                .http
+                .send(self.built(request, &bindings).map_err(with_verb)?)
+                .await
+                .map_err(with_verb)?;
             let wait = reply.retry_after.filter(|wait| *wait <= PATIENCE_S && waits < WAITS);
             let Some(wait) = wait.filter(|_| reply.status == StatusCode::TOO_MANY_REQUESTS) else {
                 return Ok(reply);
@@ -57,21 +62,21 @@ impl Caller {
         }
     }
 
-    /// What an answer without success means.
+    /// Converts an error response into a fault.
     pub fn refusal(&self, request: &Request, variables: &[(&'static str, &str)], reply: &Reply) -> Fault {
         // An error response may contain a secret that the service has just created.
         let may_hold_new = request.verb == Verb::Issue && !reply.status.is_client_error();
-        let said = if may_hold_new {
-            "what it said may hold the new value and is not shown".to_owned()
+        let detail = if may_hold_new {
+            "the response may contain the new value and is not shown".to_owned()
         } else {
-            let said = self.hidden(request, variables, &words(&reply.body));
-            if said.is_empty() {
+            let detail = self.hidden(request, variables, &words(&reply.body));
+            if detail.is_empty() {
                 reply.status.canonical_reason().unwrap_or_default().to_owned()
             } else {
-                said
+                detail
             }
         };
-        let mut fault = reply.fault(&said);
+        let mut fault = reply.fault(&detail);
         if may_hold_new {
             fault.effect = Effect::Unknown;
         }
@@ -91,24 +96,24 @@ impl Caller {
         Bindings { variables, params: &self.params, access: &self.access }
     }
 
-    fn built(&self, request: &Request, given: &Bindings<'_>) -> Result<RequestBuilder, Fault> {
-        let path = request.path.fill(given, percent_encoded)?;
+    fn built(&self, request: &Request, bindings: &Bindings<'_>) -> Result<RequestBuilder, Fault> {
+        let path = request.path.fill(bindings, percent_encoded)?;
         let mut parts = path.split('?').next().unwrap_or_default().split('/');
         if parts.any(|part| part == "." || part == "..") {
-            return Err(Fault::permanent("the path would lead elsewhere"));
+            return Err(Fault::permanent("the path must not contain `.` or `..` segments"));
         }
         let url = Zeroizing::new(format!("{}{}", self.url, *path));
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         let mut built = self.http.request(request.method.clone(), &url);
         if let Some(body) = &request.body {
-            let mut body = body.fill(given)?;
+            let mut body = body.fill(bindings)?;
             body.sort_all_objects();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
             built = built.body(serde_json::to_vec(&body).expect("JSON can be written"));
         }
         for (name, template) in &request.headers {
-            let text = template.fill(given, str::to_owned)?;
+            let text = template.fill(bindings, str::to_owned)?;
             let mut value = HeaderValue::from_str(&text).map_err(|_| {
                 Fault::permanent(format!(
                     "the header `{name}` cannot hold a line break or a character beyond ASCII"
@@ -119,9 +124,10 @@ impl Caller {
         }
         built = built.headers(headers);
         if let Some((user, password)) = &request.basic {
-            let (user, password) = (user.fill(given, str::to_owned)?, password.fill(given, str::to_owned)?);
+            let (user, password) =
+                (user.fill(bindings, str::to_owned)?, password.fill(bindings, str::to_owned)?);
             if user.contains(':') {
-                return Err(Fault::permanent("a user with a colon cannot log in by `basic`"));
+                return Err(Fault::permanent("the user name in `basic` must not contain a colon"));
             }
             built = built.basic_auth(user.as_str(), Some(password.as_str()));
         }
@@ -130,34 +136,33 @@ impl Caller {
 
     /// Redacts every secret sent to the service, in any encoding.
     pub fn hidden(&self, request: &Request, variables: &[(&'static str, &str)], text: &str) -> String {
-        let told_secrets = variables.iter().filter(|(name, _)| ["password", "random"].contains(name));
+        let passwords = variables.iter().filter(|(name, _)| ["password", "random"].contains(name));
         let access = self.access.iter().map(|(_, secret)| secret.expose_secret());
-        let secrets =
-            told_secrets.map(|(_, secret)| *secret).chain(access).filter(|secret| !secret.is_empty());
-        let mut forms: Vec<_> = secrets
+        let secrets = passwords.map(|(_, secret)| *secret).chain(access).filter(|secret| !secret.is_empty());
+        let mut encodings: Vec<_> = secrets
             .flat_map(|secret| [secret.to_owned(), percent_encoded(secret)])
             .map(Zeroizing::new)
             .collect();
         if let Some((user, password)) = &request.basic
             && let (Ok(user), Ok(password)) = (self.filled(user, variables), self.filled(password, variables))
         {
-            forms.push(Zeroizing::new(BASE64_STANDARD.encode(format!("{}:{}", *user, *password))));
+            encodings.push(Zeroizing::new(BASE64_STANDARD.encode(format!("{}:{}", *user, *password))));
         }
-        forms.iter().fold(text.to_owned(), |text, form| text.replace(form.as_str(), "…"))
+        encodings.iter().fold(text.to_owned(), |text, form| text.replace(form.as_str(), "…"))
     }
 }
 
 impl Body {
-    fn fill(&self, given: &Bindings<'_>) -> Result<Value, Fault> {
+    fn fill(&self, bindings: &Bindings<'_>) -> Result<Value, Fault> {
         Ok(match self {
-            Self::Text(template) => template.fill(given, str::to_owned)?.as_str().into(),
+            Self::Text(template) => template.fill(bindings, str::to_owned)?.as_str().into(),
             Self::Plain(value) => value.clone(),
             Self::List(items) => {
-                Value::Array(items.iter().map(|item| item.fill(given)).collect::<Result<_, _>>()?)
+                Value::Array(items.iter().map(|item| item.fill(bindings)).collect::<Result<_, _>>()?)
             }
             Self::Map(fields) => {
                 let fields = fields.iter().map(|(name, body)| {
-                    Ok((name.fill(given, str::to_owned)?.to_string(), body.fill(given)?))
+                    Ok((name.fill(bindings, str::to_owned)?.to_string(), body.fill(bindings)?))
                 });
                 Value::Object(fields.collect::<Result<_, Fault>>()?)
             }

@@ -1,18 +1,20 @@
-//! The parameter `requests` as it is written, in YAML.
+//! The YAML schema of the `requests` parameter.
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Most YAML nodes of all requests.
+use crate::error::{RequestSpecError, YamlError};
+
+/// Maximum number of YAML nodes in the parameter.
 const NODES: usize = 2_000;
 
-/// What is declared, still unchecked.
+/// The parsed requests, before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "requests by their names")]
 pub struct Form {
-    /// For each request that has no others.
+    /// Default headers, which each request can override.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
     pub basic: Option<String>,
@@ -43,33 +45,33 @@ pub struct RequestForm {
     pub secret: Option<String>,
     pub items: Option<String>,
     pub id: Option<String>,
-    /// What the items of the account have, by pointers.
+    /// The values that a list item or a probe's response must have, by JSON pointer.
     #[serde(rename = "where")]
     pub only: Option<BTreeMap<String, String>>,
 }
 
-/// Reads the text of the parameter.
-pub fn read(text: &str) -> Result<Form, String> {
+/// Parses the `requests` parameter.
+pub fn read(text: &str) -> Result<Form, RequestSpecError> {
     let budget = serde_saphyr::budget! { max_documents: 1, max_nodes: NODES, max_events: 2 * NODES };
-    // Without snippets and without the parser's own words where they repeat a value: it may be a secret that stands in the wrong place.
+    // Errors must not include snippets or values, which may contain a misplaced secret.
     let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, budget: budget };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| explain(&error))
 }
 
-fn explain(error: &serde_saphyr::Error) -> String {
+fn explain(error: &serde_saphyr::Error) -> RequestSpecError {
     use serde_saphyr::Error as E;
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is open")]
-    let why = match error.without_snippet() {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the library's enum is non-exhaustive")]
+    let redacted = match error.without_snippet() {
         E::SerdeUnknownField { field, expected, .. } => {
-            format!("unknown field `{field}`: use {}", expected.join(", "))
+            YamlError::UnknownField { field: field.clone(), expected: expected.join(", ") }
         }
-        E::SerdeMissingField { field, .. } => format!("`{field}` is missing"),
-        E::SerdeInvalidType { expected, .. } => format!("there should be {expected}"),
-        _ => "this is not YAML of the expected form".to_owned(),
+        E::SerdeMissingField { field, .. } => YamlError::MissingField { field: field.to_string() },
+        E::SerdeInvalidType { expected, .. } => YamlError::InvalidType { expected: expected.clone() },
+        _ => YamlError::Other,
     };
     match error.location().filter(|at| at.line() > 0) {
-        Some(at) => format!("line {}, column {}: {why}", at.line(), at.column()),
-        None => why,
+        Some(at) => RequestSpecError::YamlAt { line: at.line(), column: at.column(), error: redacted },
+        None => RequestSpecError::Yaml(redacted),
     }
 }

@@ -1,6 +1,8 @@
-//! Any web API as a target: its declaration describes the request of each verb in YAML (see `requests.rs`). Answers are JSON.
+//! The `http` target, for any web API that responds with JSON. Its declaration describes the request for each verb in
+//! YAML (see `requests.rs`).
 
 mod call;
+mod error;
 mod form;
 mod requests;
 mod template;
@@ -26,7 +28,7 @@ use provider_sdk::{
     http::{Http as Client, Reply, check_url, shortened},
     params::{Description, Form, Param, ParamError, Params},
     secret::PASSWORD,
-    target::{TargetKind, refused},
+    target::{StrategyError, TargetKind, refused},
     tls::{CA_CERT, CA_FILE, TrustedCa, client_config_as},
     values::{DATABASE, OVERLAP, PORT, VALUE, Values},
 };
@@ -55,7 +57,7 @@ static DESCRIPTION: Description = Description {
     is_open: true,
 };
 
-/// Most pages of one list.
+/// Maximum number of pages that `list` reads.
 const PAGES: u32 = 100;
 const NOT_FOUND_CAUSES: &str =
     "the target's `access` has lost the right to see it, or the request has the wrong path or id";
@@ -71,7 +73,7 @@ impl TargetKind for Http {
         Settings::parse(target)?.values.check_roles(target)
     }
 
-    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         values(target).supports(strategy)
     }
 
@@ -126,7 +128,7 @@ struct Settings {
     ca: TrustedCa,
     request_timeout: Duration,
     address: Address,
-    /// The parameters that requests use.
+    /// The user-defined parameters, which requests use as placeholders.
     others: BTreeMap<String, String>,
 }
 
@@ -136,18 +138,19 @@ impl Settings {
         let text = |name| params.text(name).map(|text| text.map(str::to_owned));
         let url = params.required("url")?;
         let invalid = |reason: String| ParamError::invalid("url", reason);
-        check_url(url).map_err(invalid)?;
+        check_url(url).map_err(|error| ParamError::invalid("url", error))?;
         if url.contains(['?', '#']) {
             return Err(invalid("it has a `?` or `#`: those belong to the paths of requests".into()));
         }
         let url = Url::parse(url).map_err(|error| invalid(error.to_string()))?;
-        let is_own = |name: &str| DESCRIPTION.params.iter().any(|param| param.name == name);
+        let is_builtin = |name: &str| DESCRIPTION.params.iter().any(|param| param.name == name);
         let mut others = target.params.clone();
-        others.retain(|name, _| !is_own(name));
+        others.retain(|name, _| !is_builtin(name));
         let values = Values::read(params)?;
         let names: BTreeSet<&str> = others.keys().map(String::as_str).collect();
-        let lends = !target.break_glass_roles.is_empty() && values.origin == Origin::Generated;
-        let requests = Requests::read(params.required("requests")?, &names, values.origin, lends);
+        let has_temporary_users = !target.break_glass_roles.is_empty() && values.origin == Origin::Generated;
+        let requests =
+            Requests::read(params.required("requests")?, &names, values.origin, has_temporary_users);
         Ok(Self {
             requests: requests.map_err(|reason| ParamError::invalid("requests", reason))?,
             values,
@@ -178,16 +181,16 @@ impl Service {
         self.requests.get(verb).ok_or_else(missing)
     }
 
-    /// The name of an issued value: its id, prefixed by the account if requests need that.
+    /// Returns the principal of an issued value: its id, prefixed with the account if the requests need that.
     fn name(&self, account: &str, id: &str) -> Result<String, Fault> {
         match self.requests.reach_values_by_account() {
-            true if id.contains('/') => Err(Fault::lost("an id has a `/`, which parts the account from it")),
+            true if id.contains('/') => Err(Fault::lost("the id must not contain `/`")),
             true => Ok(format!("{account}/{id}")),
             false => Ok(id.to_owned()),
         }
     }
 
-    /// The account of a value, and its id.
+    /// Splits a principal into its account and id.
     fn parts<'a>(&self, principal: &'a str) -> (&'a str, &'a str) {
         let is_joined = self.values.origin == Origin::Issued && self.requests.reach_values_by_account();
         principal.rsplit_once('/').filter(|_| is_joined).unwrap_or((principal, principal))
@@ -205,21 +208,23 @@ impl Service {
         self.caller.ask(self.request(verb)?, &variables).await.map(|reply| reply.status)
     }
 
-    /// Refuses to retire a secret with which the requests themselves authenticate, unless the same account keeps another.
+    /// Refuses to retire a secret with which the requests themselves authenticate, unless the same account keeps
+    /// another.
     fn protect_access(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
         let login = request.login;
         let is_access = !login.password().is_empty()
             && self.caller.access.iter().any(|(_, secret)| secret.expose_secret() == login.password());
         if is_access && request.survivor.is_none_or(|survivor| survivor.principal != login.principal) {
             return Err(Fault::permanent(format!(
-                "`{}` is the target's own `access` and cannot end itself: give the target another one first",
+                "`{}` is the target's own `access` and cannot revoke itself: give the target another one first",
                 login.principal
             )));
         }
         Ok(())
     }
 
-    /// Explains a 404 from `retire`. Many services answer that way to a caller that lacks the right, so it proves nothing.
+    /// Explains a 404 from `retire`. Many services also return 404 to a caller that lacks permission, so it proves
+    /// nothing.
     async fn explain_not_found(&self, login: &Login) -> String {
         let name = &login.principal;
         let probe = if login.password().is_empty() { None } else { Some(self.probe(login).await) };
@@ -240,24 +245,25 @@ impl Service {
         }
     }
 
-    /// What is missing for the accounts of a strategy, as far as `check` finds out, or `list` where there is no `check`.
-    async fn find(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut found = Vec::new();
+    /// Runs `check`, or else `list`, for each account of the strategy, and reports the accounts that are rejected.
+    async fn find(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = Vec::new();
         let request = self.requests.get(Verb::Check).or_else(|| self.requests.get(Verb::List));
-        let Some(request) = request else { return Ok(found) };
-        for account in wanted.strategy.map(Strategy::usernames).unwrap_or_default() {
+        let Some(request) = request else { return Ok(issues) };
+        for account in requirements.strategy.map(Strategy::usernames).unwrap_or_default() {
             match self.caller.ask(request, &[("account", account), ("page", "1")]).await {
                 Ok(_) => {}
                 Err(fault) if fault.class == FailureClass::RejectedByTarget => {
-                    found.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
+                    issues.push(PreflightIssue::blocking(format!("`{account}`: {fault}")));
                 }
                 Err(fault) => return Err(fault),
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 
-    /// Some services accept a disabled token, and report its state in the body. A body without that state proves nothing.
+    /// Some services accept a disabled token, and report its state in the body. A body without that state proves
+    /// nothing.
     fn check_probe_body(
         &self,
         request: &Request,
@@ -281,27 +287,22 @@ impl Service {
         Ok(Probe::Live)
     }
 
-    /// The items of one page, and the ids of those that count.
-    fn listed(
-        &self,
-        request: &Request,
-        account: &str,
-        answer: &Value,
-    ) -> Result<(usize, Vec<String>), Fault> {
-        let unclear = |what: &str| Fault::rejected(format!("`list`: the answer has no {what}"));
-        let answer_at = &request.answer;
-        let items = answer.pointer(&answer_at.items).and_then(Value::as_array);
-        let items = items.ok_or_else(|| unclear(&format!("list at `{}`", answer_at.items)))?;
+    /// Returns the number of items on a page, and the principals of the items that match `where`.
+    fn listed(&self, request: &Request, account: &str, body: &Value) -> Result<(usize, Vec<String>), Fault> {
+        let missing = |what: &str| Fault::rejected(format!("`list`: the response has no {what}"));
+        let pointers = &request.answer;
+        let items = body.pointer(&pointers.items).and_then(Value::as_array);
+        let items = items.ok_or_else(|| missing(&format!("list at `{}`", pointers.items)))?;
         let mut ids = Vec::new();
         for item in items {
-            let mut counts = true;
-            for (pointer, template) in &answer_at.only {
-                let wanted = self.caller.filled(template, &[("account", account)])?;
-                counts &= item.pointer(pointer).and_then(text).is_some_and(|text| text == *wanted);
+            let mut is_match = true;
+            for (pointer, template) in &pointers.only {
+                let expected = self.caller.filled(template, &[("account", account)])?;
+                is_match &= item.pointer(pointer).and_then(text).is_some_and(|text| text == *expected);
             }
-            if counts {
-                let id = item.pointer(&answer_at.id).and_then(text);
-                let id = id.ok_or_else(|| unclear(&format!("id at `{}`", answer_at.id)))?;
+            if is_match {
+                let id = item.pointer(&pointers.id).and_then(text);
+                let id = id.ok_or_else(|| missing(&format!("id at `{}`", pointers.id)))?;
                 ids.push(self.name(account, &id)?);
             }
         }
@@ -319,18 +320,18 @@ fn text(value: &Value) -> Option<String> {
 
 #[async_trait]
 impl Provider for Service {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        self.find(wanted).await
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        self.find(requirements).await
     }
 
     async fn probe(&self, login: &Login) -> Probe {
         let (account, id) = self.parts(&login.principal);
         let variables = [("account", account), ("principal", id), (PASSWORD, login.password())];
-        let asked = async {
+        let send = async {
             let request = self.request(Verb::Probe)?;
             Ok((request, self.caller.send(request, &variables).await?))
         };
-        match asked.await {
+        match send.await {
             Ok((request, reply)) if request.succeeds(reply.status) => {
                 self.check_probe_body(request, &variables, &reply).unwrap_or_else(Probe::Unknown)
             }
@@ -346,8 +347,8 @@ impl Provider for Service {
         }
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let InstallRequest { login, needed_until, .. } = *installing;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let InstallRequest { login, needed_until, .. } = *request;
         let (account, until) = (&login.principal, needed_until.to_string());
         let variables =
             [("account", account.as_str()), (PASSWORD, login.password()), ("needed_until", &until)];
@@ -355,20 +356,20 @@ impl Provider for Service {
         Ok(format!("`{account}` has its new value"))
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        if let Some(note) = self.values.replaced(ending) {
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        if let Some(note) = self.values.replaced(request) {
             return Ok(note);
         }
-        self.protect_access(ending)?;
-        if self.end(Verb::Retire, ending.login).await? == StatusCode::NOT_FOUND {
-            return Ok(self.explain_not_found(ending.login).await);
+        self.protect_access(request)?;
+        if self.end(Verb::Retire, request.login).await? == StatusCode::NOT_FOUND {
+            return Ok(self.explain_not_found(request.login).await);
         }
-        Ok(format!("`{}` is ended", ending.login.principal))
+        Ok(format!("`{}` is ended", request.login.principal))
     }
 
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         if self.requests.get(Verb::Sever).is_some() {
-            self.end(Verb::Sever, ending.login).await?;
+            self.end(Verb::Sever, request.login).await?;
         }
         Ok(ClosedSessions::default())
     }
@@ -395,13 +396,13 @@ impl KeyIssuer for Service {
     async fn issue_key(&self, account: &str, key: &str) -> Result<Login, Fault> {
         let request = self.request(Verb::Issue)?;
         let reply = self.caller.ask(request, &[("account", account), ("key", key)]).await?;
-        let answer: Value = reply.json().map_err(|fault| Fault::lost(fault.message))?;
-        let taken = |pointer: &str| {
-            let found = answer.pointer(pointer).and_then(text).filter(|text| !text.is_empty());
-            found.ok_or_else(|| Fault::lost(format!("`issue`: the answer has nothing at `{pointer}`")))
+        let body: Value = reply.json().map_err(|fault| Fault::lost(fault.message))?;
+        let extract = |pointer: &str| {
+            let found = body.pointer(pointer).and_then(text).filter(|text| !text.is_empty());
+            found.ok_or_else(|| Fault::lost(format!("`issue`: the response has nothing at `{pointer}`")))
         };
-        let id = taken(&request.answer.principal)?;
-        let secret = Password::from(secrecy::SecretString::from(taken(&request.answer.secret)?));
+        let id = extract(&request.answer.principal)?;
+        let secret = Password::from(secrecy::SecretString::from(extract(&request.answer.secret)?));
         Ok(Login::new(self.name(account, &id)?, secret))
     }
 
@@ -411,16 +412,18 @@ impl KeyIssuer for Service {
         for page in 1..=PAGES {
             let reply =
                 self.caller.ask(request, &[("account", account), ("page", &page.to_string())]).await?;
-            let answer: Value = reply.json()?;
-            let (items, ids) = self.listed(request, account, &answer)?;
+            let body: Value = reply.json()?;
+            let (items, ids) = self.listed(request, account, &body)?;
             found.extend(ids);
             if items == 0 || !request.uses("page") {
                 return Ok(found);
             }
-            if last.as_ref() == Some(&answer) {
-                return Err(Fault::rejected("`list`: each page is the same: leave `{page}` out"));
+            if last.as_ref() == Some(&body) {
+                return Err(Fault::rejected(
+                    "`list`: every page is the same: remove `{page}` from the request",
+                ));
             }
-            last = Some(answer);
+            last = Some(body);
         }
         Err(Fault::rejected(format!("`list`: there are more than {PAGES} pages")))
     }

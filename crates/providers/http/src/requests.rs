@@ -1,5 +1,5 @@
-//! The requests of a target, checked when it is declared: every placeholder has a meaning, and no secret appears in plain
-//! text.
+//! The requests of an `http` target. They are validated when the target is declared: every placeholder must be known,
+//! and no secret may appear in plain text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,7 @@ use reqwest::{
 use serde_json::Value;
 
 use crate::{
+    error::RequestSpecError,
     form,
     form::{Form, RequestForm},
     template::{ACCESS, Template},
@@ -44,14 +45,14 @@ impl Verb {
         }
     }
 
-    /// The placeholders that it has, beside parameters and secrets of the access.
+    /// The verb's own placeholders. Parameters and the secrets under `access` are available to every verb.
     pub const fn variables(self, origin: Origin) -> &'static [&'static str] {
         match (self, origin) {
             (Self::Install, _) => &["account", "password", "needed_until"],
             (Self::Issue, _) => &["account", "key"],
             (Self::List, _) => &["account", "page"],
             (Self::Probe, _) => &["account", "principal", "password"],
-            // Of a value that nobody recorded there is no secret.
+            // The secret of an unrecorded value is unknown, so `password` is not available.
             (Self::Retire | Self::Sever, Origin::Issued) => &["account", "principal"],
             (Self::Retire | Self::Sever, Origin::Generated) => {
                 &["account", "principal", "password", "random"]
@@ -72,12 +73,11 @@ impl Verb {
         }
     }
 
-    /// Whether it only reads.
     const fn is_reading(self) -> bool {
         matches!(self, Self::List | Self::Probe | Self::Check)
     }
 
-    /// Whether it has succeeded as well where there was nothing left to do.
+    /// Whether the verb removes something, so that 404 and 410 also count as success.
     const fn is_ending(self) -> bool {
         matches!(self, Self::Retire | Self::Sever | Self::Remove)
     }
@@ -85,7 +85,7 @@ impl Verb {
 
 pub struct Requests {
     of: BTreeMap<Verb, Request>,
-    /// The secrets of the access that they use.
+    /// The names of the secrets under `access` that the requests use.
     pub secrets: BTreeSet<String>,
 }
 
@@ -102,18 +102,18 @@ pub struct Request {
     placeholders: BTreeSet<String>,
 }
 
-/// Where the answer has what is taken from it, as JSON pointers.
+/// JSON pointers to the values that are read from a response.
 #[derive(Default)]
 pub struct Answer {
     pub principal: String,
     pub secret: String,
     pub items: String,
     pub id: String,
-    /// The values by which an item of a list counts, or the response to a probe means that the login works.
+    /// The values that a list item must have to be included, or that a probe's response must have if the login works.
     pub only: Vec<(String, Template)>,
 }
 
-/// A body in JSON, with placeholders in its texts.
+/// A JSON body whose strings may contain placeholders.
 pub enum Body {
     Text(Template),
     Plain(Value),
@@ -122,10 +122,15 @@ pub enum Body {
 }
 
 impl Requests {
-    /// Reads the parameter `requests`. `others` are the parameters that the target has beside those of its kind.
-    pub fn read(text: &str, others: &BTreeSet<&str>, origin: Origin, lends: bool) -> Result<Self, String> {
+    /// Parses and validates the `requests` parameter. `custom_params` are the target's user-defined parameters.
+    pub fn read(
+        text: &str,
+        custom_params: &BTreeSet<&str>,
+        origin: Origin,
+        has_temporary_users: bool,
+    ) -> Result<Self, RequestSpecError> {
         let mut form = form::read(text)?;
-        let common = Common::read(&mut form, others)?;
+        let common = Common::read(&mut form, custom_params)?;
         let Form { install, issue, list, retire, probe, sever, check, lend, remove, .. } = form;
         let given = [
             (Verb::Install, install),
@@ -138,47 +143,51 @@ impl Requests {
             (Verb::Lend, lend),
             (Verb::Remove, remove),
         ];
-        let mut of = BTreeMap::new();
+        let mut by_verb = BTreeMap::new();
         for (verb, form) in given.into_iter().filter_map(|(verb, form)| Some((verb, form?))) {
-            of.insert(
+            by_verb.insert(
                 verb,
-                Reader::new(verb.variables(origin), others).request(verb, origin, form, &common)?,
+                Reader::new(verb.variables(origin), custom_params).request(verb, origin, form, &common)?,
             );
         }
-        check_verbs(&of, origin, lends)?;
-        let used: BTreeSet<&String> = of.values().flat_map(|request| &request.placeholders).collect();
-        if let Some(unused) = others.iter().find(|name| !used.iter().any(|used| used == *name)) {
-            return Err(format!("no request uses the parameter `{unused}`"));
+        check_verbs(&by_verb, origin, has_temporary_users)?;
+        let used: BTreeSet<&String> = by_verb.values().flat_map(|request| &request.placeholders).collect();
+        if let Some(unused) = custom_params.iter().find(|name| !used.iter().any(|used| used == *name)) {
+            return Err(RequestSpecError::UnusedParameter { name: (*unused).to_owned() });
         }
         let secrets =
             used.into_iter().filter_map(|name| name.strip_prefix(ACCESS)).map(str::to_owned).collect();
-        Ok(Self { of, secrets })
+        Ok(Self { of: by_verb, secrets })
     }
 
     pub fn get(&self, verb: Verb) -> Option<&Request> {
         self.of.get(&verb)
     }
 
-    /// Whether a value can only be reached by way of its account, which then has to stand in its name.
+    /// Whether the requests need the account to address a value. The value's principal must then include the account.
     pub fn reach_values_by_account(&self) -> bool {
         let with_login = [Verb::Retire, Verb::Probe, Verb::Sever];
         with_login.iter().filter_map(|verb| self.get(*verb)).any(|request| request.uses("account"))
     }
 }
 
-/// Refuses where a request is missing, or one is there that is never sent.
-fn check_verbs(of: &BTreeMap<Verb, Request>, origin: Origin, lends: bool) -> Result<(), String> {
+/// Rejects a missing request, or one that would never be sent.
+fn check_verbs(
+    by_verb: &BTreeMap<Verb, Request>,
+    origin: Origin,
+    has_temporary_users: bool,
+) -> Result<(), RequestSpecError> {
     let (needed, unused): (&[_], &[_]) = match origin {
         Origin::Generated => (&[Verb::Install], &[Verb::Issue, Verb::List]),
         Origin::Issued => (&[Verb::Issue, Verb::List], &[Verb::Install, Verb::Lend, Verb::Remove]),
     };
-    let lending: &[_] = if lends { &[Verb::Lend, Verb::Remove] } else { &[] };
-    let mut needed = needed.iter().chain(&[Verb::Probe, Verb::Retire]).chain(lending);
-    if let Some(missing) = needed.find(|verb| !of.contains_key(verb)) {
-        return Err(format!("there is no request `{}`", missing.as_str()));
+    let for_temporary_users: &[_] = if has_temporary_users { &[Verb::Lend, Verb::Remove] } else { &[] };
+    let mut needed = needed.iter().chain(&[Verb::Probe, Verb::Retire]).chain(for_temporary_users);
+    if let Some(missing) = needed.find(|verb| !by_verb.contains_key(verb)) {
+        return Err(RequestSpecError::MissingRequest(*missing));
     }
-    match unused.iter().find(|verb| of.contains_key(verb)) {
-        Some(unused) => Err(format!("`{}` is never sent: check the parameter `value`", unused.as_str())),
+    match unused.iter().find(|verb| by_verb.contains_key(verb)) {
+        Some(unused) => Err(RequestSpecError::UnusedRequest(*unused)),
         None => Ok(()),
     }
 }
@@ -191,7 +200,7 @@ impl Request {
         }
     }
 
-    /// Whether the status says that a login is not accepted.
+    /// Whether the status means that the login was rejected.
     pub fn is_refused(&self, status: StatusCode) -> bool {
         self.refused.contains(&status.as_u16())
     }
@@ -201,15 +210,15 @@ impl Request {
     }
 }
 
-/// What is sent with every request that says nothing else.
+/// Defaults that apply to every request unless it overrides them.
 struct Common {
     headers: Vec<(HeaderName, Template)>,
     basic: Option<(Template, Template)>,
 }
 
 impl Common {
-    fn read(form: &mut Form, others: &BTreeSet<&str>) -> Result<Self, String> {
-        let mut reader = Reader::new(&["account"], others);
+    fn read(form: &mut Form, custom_params: &BTreeSet<&str>) -> Result<Self, RequestSpecError> {
+        let mut reader = Reader::new(&["account"], custom_params);
         let headers = reader.headers("headers", std::mem::take(&mut form.headers))?;
         let basic = form.basic.take().map(|text| reader.basic("basic", &text)).transpose()?;
         Ok(Self { headers, basic })
@@ -234,29 +243,34 @@ impl<'a> Reader<'a> {
         origin: Origin,
         form: RequestForm,
         common: &Common,
-    ) -> Result<Request, String> {
+    ) -> Result<Request, RequestSpecError> {
         let name = verb.as_str();
         let at = |field: &str| format!("{name}.{field}");
         check_fields(verb, &form)?;
         let method = match &form.method {
-            Some(method) => method.parse().map_err(|_| format!("`{}` is no method", at("method")))?,
+            Some(method) => {
+                method.parse().map_err(|_| RequestSpecError::InvalidMethod { field: at("method") })?
+            }
             None if verb.is_reading() => Method::GET,
-            None => return Err(format!("`{}` is missing", at("method"))),
+            None => return Err(RequestSpecError::MissingField { field: at("method") }),
         };
         let path = self.path(&at("path"), &form.path)?;
         let mut headers = self.headers(&at("headers"), form.headers)?;
         let mut basic = form.basic.map(|text| self.basic(&at("basic"), &text)).transpose()?;
-        let is_login = headers.iter().any(|(name, _)| *name == AUTHORIZATION) || basic.is_some();
+        let has_authorization = headers.iter().any(|(name, _)| *name == AUTHORIZATION) || basic.is_some();
         // The admin credentials must not make a probe succeed.
-        let is_kept = |template: &Template| verb != Verb::Probe || !template.placeholders().any(is_access);
-        for (name, template) in common.headers.iter().filter(|(_, template)| is_kept(template)) {
-            let is_own = headers.iter().any(|(own, _)| own == name) || (is_login && *name == AUTHORIZATION);
-            if !is_own {
+        let is_inherited =
+            |template: &Template| verb != Verb::Probe || !template.placeholders().any(is_access);
+        for (name, template) in common.headers.iter().filter(|(_, template)| is_inherited(template)) {
+            let is_overridden =
+                headers.iter().any(|(own, _)| own == name) || (has_authorization && *name == AUTHORIZATION);
+            if !is_overridden {
                 headers.push((name.clone(), template.clone()));
             }
         }
-        if !is_login {
-            basic = common.basic.clone().filter(|(user, password)| is_kept(user) && is_kept(password));
+        if !has_authorization {
+            basic =
+                common.basic.clone().filter(|(user, password)| is_inherited(user) && is_inherited(password));
         }
         let inherited =
             headers.iter().map(|(_, template)| template).chain(basic.iter().flat_map(|(a, b)| [a, b]));
@@ -265,17 +279,17 @@ impl<'a> Reader<'a> {
         let only = form.only.unwrap_or_default().into_iter();
         let only = only.map(|(pointer, text)| match pointer.starts_with('/') {
             true => Ok((pointer, self.template(&at("where"), &text)?)),
-            false => Err(format!("`{}`: `{pointer}` is no JSON pointer such as `/name`", at("where"))),
+            false => Err(RequestSpecError::InvalidPointerKey { field: at("where"), key: pointer }),
         });
         let answer = Answer {
-            only: only.collect::<Result<_, String>>()?,
+            only: only.collect::<Result<_, RequestSpecError>>()?,
             principal: form.principal.unwrap_or_default(),
             secret: form.secret.unwrap_or_default(),
             items: form.items.unwrap_or_default(),
             id: form.id.unwrap_or_default(),
         };
         if let Some(needed) = verb.needs(origin).filter(|needed| !self.reaches(needed, origin)) {
-            return Err(format!("`{name}` does not use `{{{needed}}}`"));
+            return Err(RequestSpecError::MissingPlaceholder { request: name, name: needed });
         }
         Ok(Request {
             verb,
@@ -291,83 +305,83 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Where Revolve makes the values, each is known by its account.
+    /// Whether the request uses the placeholder `needed`. For generated values, `principal` is an alias of `account`.
     fn reaches(&self, needed: &str, origin: Origin) -> bool {
-        let is_same = origin == Origin::Generated && needed == "account";
-        self.placeholders.contains(needed) || (is_same && self.placeholders.contains("principal"))
+        let has_alias = origin == Origin::Generated && needed == "account";
+        self.placeholders.contains(needed) || (has_alias && self.placeholders.contains("principal"))
     }
 
-    fn template(&mut self, place: &str, text: &str) -> Result<Template, String> {
-        let template: Template = text.parse().map_err(|why| format!("`{place}`: {why}"))?;
+    fn template(&mut self, field: &str, text: &str) -> Result<Template, RequestSpecError> {
+        let template: Template =
+            text.parse().map_err(|error| RequestSpecError::Template { field: field.to_owned(), error })?;
         for name in template.placeholders() {
             if !self.variables.contains(&name) && !self.others.contains(name) && !is_access(name) {
-                let variables =
-                    self.variables.iter().map(|name| format!("`{{{name}}}`, ")).collect::<String>();
-                return Err(format!(
-                    "`{place}`: there is no `{{{name}}}` here: use {variables}`{{access.NAME}}` or a parameter of your own"
-                ));
+                return Err(RequestSpecError::UnknownPlaceholder {
+                    field: field.to_owned(),
+                    name: name.to_owned(),
+                    available: self.variables,
+                });
             }
             self.placeholders.insert(name.to_owned());
         }
         Ok(template)
     }
 
-    /// Also rejects a literal secret under a sensitive name.
-    fn named(&mut self, place: &str, name: &str, text: &str) -> Result<Template, String> {
-        let template = self.template(place, text)?;
-        let is_login = ["authorization", "cookie"].contains(&name.to_ascii_lowercase().as_str());
-        let is_open = template.is_literal() && !template.placeholders().any(is_secret);
-        if is_open && (is_login || is_secretive(name)) {
-            return Err(format!(
-                "`{place}`: `{name}` looks like a secret: give it under `access`, where it is kept sealed, and write `{{access.NAME}}`"
-            ));
+    /// Like `template`, but rejects a literal value if `name` suggests a secret.
+    fn named(&mut self, field: &str, name: &str, text: &str) -> Result<Template, RequestSpecError> {
+        let template = self.template(field, text)?;
+        let is_auth_header = ["authorization", "cookie"].contains(&name.to_ascii_lowercase().as_str());
+        let is_plaintext = template.is_literal() && !template.placeholders().any(is_secret);
+        if is_plaintext && (is_auth_header || is_secretive(name)) {
+            return Err(RequestSpecError::LiteralSecret { field: field.to_owned(), name: name.to_owned() });
         }
         Ok(template)
     }
 
-    fn path(&mut self, place: &str, text: &str) -> Result<Template, String> {
+    fn path(&mut self, field: &str, text: &str) -> Result<Template, RequestSpecError> {
         if !text.starts_with('/') || text.contains(['#', '\\']) || text.contains(char::is_whitespace) {
-            return Err(format!("`{place}` must begin with `/`, and have no blank, `#` or `\\`"));
+            return Err(RequestSpecError::InvalidPath { field: field.to_owned() });
         }
         let queries = text.split_once('?').map_or("", |(_, queries)| queries).split('&');
         for (name, value) in queries.filter_map(|query| query.split_once('=')) {
-            self.named(place, name, value)?;
+            self.named(field, name, value)?;
         }
-        self.template(place, text)
+        self.template(field, text)
     }
 
     fn headers(
         &mut self,
-        place: &str,
+        field: &str,
         given: BTreeMap<String, String>,
-    ) -> Result<Vec<(HeaderName, Template)>, String> {
+    ) -> Result<Vec<(HeaderName, Template)>, RequestSpecError> {
         let read = |(name, text): (String, String)| {
-            let header = name.parse().map_err(|_| format!("`{place}`: `{name}` cannot be a header"))?;
-            Ok((header, self.named(place, &name, &text)?))
+            let invalid = |_| RequestSpecError::InvalidHeader { field: field.to_owned(), name: name.clone() };
+            let header = name.parse::<HeaderName>().map_err(invalid)?;
+            Ok((header, self.named(field, &name, &text)?))
         };
         given.into_iter().map(read).collect()
     }
 
-    fn basic(&mut self, place: &str, text: &str) -> Result<(Template, Template), String> {
+    fn basic(&mut self, field: &str, text: &str) -> Result<(Template, Template), RequestSpecError> {
         let (user, password) = text
             .split_once(':')
-            .ok_or_else(|| format!("`{place}` is a user and a password with a colon between"))?;
-        Ok((self.template(place, user)?, self.named(place, "password", password)?))
+            .ok_or_else(|| RequestSpecError::InvalidBasicAuth { field: field.to_owned() })?;
+        Ok((self.template(field, user)?, self.named(field, "password", password)?))
     }
 
-    fn body(&mut self, place: &str, name: &str, value: Value) -> Result<Body, String> {
+    fn body(&mut self, field: &str, name: &str, value: Value) -> Result<Body, RequestSpecError> {
         Ok(match value {
-            Value::String(text) => Body::Text(self.named(place, name, &text)?),
+            Value::String(text) => Body::Text(self.named(field, name, &text)?),
             Value::Array(items) => {
-                let items = items.into_iter().map(|item| self.body(place, name, item));
+                let items = items.into_iter().map(|item| self.body(field, name, item));
                 Body::List(items.collect::<Result<_, _>>()?)
             }
             Value::Object(fields) => {
                 let fields = fields.into_iter().map(|(name, value)| {
-                    let body = self.body(place, &name, value)?;
-                    Ok((self.template(place, &name)?, body))
+                    let body = self.body(field, &name, value)?;
+                    Ok((self.template(field, &name)?, body))
                 });
-                Body::Map(fields.collect::<Result<_, String>>()?)
+                Body::Map(fields.collect::<Result<_, RequestSpecError>>()?)
             }
             plain @ (Value::Null | Value::Bool(_) | Value::Number(_)) => Body::Plain(plain),
         })
@@ -382,36 +396,41 @@ fn is_secret(name: &str) -> bool {
     is_access(name) || ["password", "random"].contains(&name)
 }
 
-/// Refuses fields that mean nothing at this verb, and what is no status or pointer.
-fn check_fields(verb: Verb, form: &RequestForm) -> Result<(), String> {
+/// Rejects fields that do not apply to the verb, and invalid status codes and JSON pointers.
+fn check_fields(verb: Verb, form: &RequestForm) -> Result<(), RequestSpecError> {
     let name = verb.as_str();
+    let at = |field: &str| format!("{name}.{field}");
+    let misplaced = |field: &str, belongs_to: &str| RequestSpecError::MisplacedField {
+        field: at(field),
+        belongs_to: belongs_to.to_owned(),
+    };
     let pointers = [
         ("principal", &form.principal, Verb::Issue, true),
         ("secret", &form.secret, Verb::Issue, true),
         ("items", &form.items, Verb::List, false),
         ("id", &form.id, Verb::List, true),
     ];
-    for (field, given, of, is_needed) in pointers {
+    for (field, given, owner, is_required) in pointers {
         match given {
-            Some(_) if of != verb => {
-                return Err(format!("`{name}.{field}` means nothing: it belongs to `{}`", of.as_str()));
-            }
+            Some(_) if owner != verb => return Err(misplaced(field, &format!("`{}`", owner.as_str()))),
             Some(pointer) if !pointer.is_empty() && !pointer.starts_with('/') => {
-                return Err(format!("`{name}.{field}` is no JSON pointer such as `/data/id`"));
+                return Err(RequestSpecError::InvalidPointer { field: at(field) });
             }
-            None if of == verb && is_needed => return Err(format!("`{name}.{field}` is missing")),
+            None if owner == verb && is_required => {
+                return Err(RequestSpecError::MissingField { field: at(field) });
+            }
             Some(_) | None => {}
         }
     }
     if form.only.is_some() && !matches!(verb, Verb::List | Verb::Probe) {
-        return Err(format!("`{name}.where` means nothing: it belongs to `list` or `probe`"));
+        return Err(misplaced("where", "`list` or `probe`"));
     }
     if form.refused.is_some() && verb != Verb::Probe {
-        return Err(format!("`{name}.refused` means nothing: it belongs to `probe`"));
+        return Err(misplaced("refused", "`probe`"));
     }
     let codes = form.success.iter().chain(&form.refused).flatten();
     match codes.into_iter().find(|code| !(200..600).contains(*code)) {
-        Some(code) => Err(format!("`{name}`: {code} is no status of an answer")),
+        Some(code) => Err(RequestSpecError::InvalidStatus { request: name, code: *code }),
         None => Ok(()),
     }
 }

@@ -1,11 +1,11 @@
-//! Texts with placeholders: `{name}` stands for a value, `{{` and `}}` for the braces themselves.
+//! Templates with placeholders: `{name}` stands for a value, and `{{` and `}}` for literal braces.
 
 use std::{collections::BTreeMap, str::FromStr};
 
 use provider_sdk::{Fault, Material};
 use zeroize::Zeroizing;
 
-/// How placeholders begin that stand for a secret of the access.
+/// The prefix of placeholders that refer to a secret under `access`.
 pub const ACCESS: &str = "access.";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,10 +17,20 @@ enum Part {
     Placeholder(String),
 }
 
-impl FromStr for Template {
-    type Err = String;
+#[derive(Debug, thiserror::Error)]
+pub enum TemplateError {
+    #[error(
+        "a `{brace}` is not part of a placeholder such as `{{account}}`: write it twice for a literal brace"
+    )]
+    UnmatchedBrace { brace: char },
+    #[error("write `{{{name}}}` without `$`")]
+    DollarPrefix { name: String },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Template {
+    type Err = TemplateError;
+
+    fn from_str(text: &str) -> Result<Self, TemplateError> {
         let (mut parts, mut plain, mut rest) = (Vec::new(), String::new(), text);
         while let Some((before, brace, after)) = next_brace(rest) {
             plain.push_str(before);
@@ -29,15 +39,13 @@ impl FromStr for Template {
                 rest = after;
                 continue;
             }
-            let is_known = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
             let named = after.split_once('}').filter(|(name, _)| brace == '{' && !name.is_empty());
-            let Some((name, after)) = named.filter(|(name, _)| name.chars().all(is_known)) else {
-                return Err(format!(
-                    "a `{brace}` belongs to no placeholder such as `{{account}}`: write it twice where it is meant"
-                ));
+            let Some((name, after)) = named.filter(|(name, _)| name.chars().all(is_allowed)) else {
+                return Err(TemplateError::UnmatchedBrace { brace });
             };
             if plain.ends_with('$') {
-                return Err(format!("write `{{{name}}}` without `$`"));
+                return Err(TemplateError::DollarPrefix { name: name.to_owned() });
             }
             if !plain.is_empty() {
                 parts.push(Part::Text(std::mem::take(&mut plain)));
@@ -53,7 +61,7 @@ impl FromStr for Template {
     }
 }
 
-/// The next brace, with what stands before and after it.
+/// Splits `text` at the next brace.
 fn next_brace(text: &str) -> Option<(&str, char, &str)> {
     let at = text.find(['{', '}'])?;
     let brace = if text[at..].starts_with('{') { '{' } else { '}' };
@@ -68,20 +76,25 @@ impl Template {
         })
     }
 
-    /// Whether it has text of its own, beside the placeholders.
+    /// Whether the template has literal text other than whitespace.
     pub fn is_literal(&self) -> bool {
         self.0.iter().any(|part| matches!(part, Part::Text(text) if !text.trim().is_empty()))
     }
 
-    /// The text with each value in the place of its placeholder, in the form that `encode` gives it.
-    pub fn fill(&self, given: &Bindings<'_>, encode: fn(&str) -> String) -> Result<Zeroizing<String>, Fault> {
+    /// Replaces each placeholder with its value, encoded by `encode`.
+    pub fn fill(
+        &self,
+        bindings: &Bindings<'_>,
+        encode: fn(&str) -> String,
+    ) -> Result<Zeroizing<String>, Fault> {
         let mut text = Zeroizing::new(String::new());
         for part in &self.0 {
             match part {
                 Part::Text(plain) => text.push_str(plain),
                 Part::Placeholder(name) => {
-                    let value = given.get(name).filter(|value| !value.is_empty());
-                    let value = value.ok_or_else(|| Fault::permanent(format!("there is no `{name}`")))?;
+                    let value = bindings.get(name).filter(|value| !value.is_empty());
+                    let value =
+                        value.ok_or_else(|| Fault::permanent(format!("there is no value for `{name}`")))?;
                     text.push_str(&Zeroizing::new(encode(value)));
                 }
             }
@@ -90,7 +103,7 @@ impl Template {
     }
 }
 
-/// What placeholders stand for in one request.
+/// The values of the placeholders in one request.
 pub struct Bindings<'a> {
     /// The verb's inputs.
     pub variables: &'a [(&'static str, &'a str)],
@@ -135,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_put_in_as_data() {
+    fn inserted_values_are_encoded() {
         assert_eq!(
             filled("/{org}/{account}?t={access.t}", percent_encoded).unwrap(),
             "/a%2Fb/x%3Fy%23z%20%C3%A9?t=s"
@@ -145,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_brace_without_a_meaning_is_refused() {
+    fn an_unmatched_brace_is_rejected() {
         for bad in ["{", "}", "{}", "{a b}", "{a{b}}", "a}b", "{{}", "{a", "${a}"] {
             assert!(bad.parse::<Template>().is_err(), "{bad}");
         }

@@ -1,4 +1,4 @@
-//! Declarations that are refused, and what one request looks like on the wire.
+//! Tests the validation of declarations, and the requests as they are sent.
 
 use provider_sdk::Effect;
 use tokio::{
@@ -37,32 +37,32 @@ fn refusal(from: &str, to: &str) -> String {
     assert!(ISSUED.contains(from), "{from}");
     let target =
         target("https://a.example", &ISSUED.replace(from, to), &[("value", "issued"), ("plan", "x")]);
-    Http.check(&target).map_or_else(|error| error.to_string(), |()| "it is taken".to_owned())
+    Http.check(&target).map_or_else(|error| error.to_string(), |()| "accepted".to_owned())
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_when_it_is_declared_and_named() {
-    assert_eq!(refusal("n: 1", "n: 2"), "it is taken");
-    for (from, to, said) in [
+fn invalid_declarations_are_rejected_with_the_field_name() {
+    assert_eq!(refusal("n: 1", "n: 2"), "accepted");
+    for (from, to, expected) in [
         ("probe:", "prob:", "line 5, column 1: unknown field `prob`"),
         ("path: /me, ", "", "`path` is missing"),
         ("path: /me", "path: me", "`probe.path` must begin with `/`"),
         ("path: /me", "path: [me]", "line 5"),
         ("{key}", "{keys}", "`issue.path`: there is no `{keys}` here: use `{account}`, `{key}`"),
-        ("{key}", "{key", "`issue.path`: a `{` belongs to no placeholder"),
+        ("{key}", "{key", "`issue.path`: a `{` is not part of a placeholder"),
         ("method: POST, ", "", "`issue.method` is missing"),
         ("principal: /id, ", "", "`issue.principal` is missing"),
-        ("principal: /id", "principal: id", "`issue.principal` is no JSON pointer"),
-        ("path: /me", "path: /me, id: /id", "`probe.id` means nothing: it belongs to `list`"),
-        ("path: /me", "path: /me, refused: [4]", "`probe`: 4 is no status"),
+        ("principal: /id", "principal: id", "`issue.principal` is not a JSON pointer"),
+        ("path: /me", "path: /me, id: /id", "`probe.id` is not allowed here: it belongs to `list`"),
+        ("path: /me", "path: /me, refused: [4]", "`probe`: 4 is not an HTTP response status"),
         ("{principal}:{password}", "x:{access.token}", "`probe` does not use `{password}`"),
         ("/u/{principal}", "/u/all", "`retire` does not use `{principal}`"),
         ("retire: {", "sever: {", "there is no request `retire`"),
-        ("list: {", "install: {", "`install.id` means nothing"),
+        ("list: {", "install: {", "`install.id` is not allowed here"),
         ("'{plan}'", "none", "no request uses the parameter `plan`"),
     ] {
         let refusal = refusal(from, to);
-        assert!(refusal.contains(said), "{to}: {refusal}");
+        assert!(refusal.contains(expected), "{to}: {refusal}");
     }
     let generated = target("https://a.example", ISSUED, &[("plan", "x")]);
     assert!(Http.check(&generated).unwrap_err().to_string().contains("there is no request `install`"));
@@ -72,7 +72,7 @@ fn what_cannot_be_meant_is_refused_when_it_is_declared_and_named() {
 }
 
 #[test]
-fn no_secret_stands_in_the_clear_and_none_is_repeated() {
+fn literal_secrets_are_rejected_without_being_quoted() {
     for (from, to) in [
         ("Bearer {access.token}", "Bearer hunter2"),
         ("X-Plan: '{plan}'", "X-Api-Key: 'hunter2{plan}'"),
@@ -87,20 +87,20 @@ fn no_secret_stands_in_the_clear_and_none_is_repeated() {
     assert!(!refusal("n: 1", "n: 1}, success: hunter2, x: {").contains("hunter2"));
 }
 
-/// Answers one request, and what it was.
-async fn serve(listener: &TcpListener, answer: &str) -> String {
+/// Responds to one request, and returns that request.
+async fn serve(listener: &TcpListener, response: &str) -> String {
     let (mut stream, _) = listener.accept().await.unwrap();
-    let (mut heard, mut part) = (Vec::new(), [0; 4_096]);
-    while !heard.ends_with(b"}") && !heard.ends_with(b"\r\n\r\n") {
+    let (mut request, mut part) = (Vec::new(), [0; 4_096]);
+    while !request.ends_with(b"}") && !request.ends_with(b"\r\n\r\n") {
         let read = stream.read(&mut part).await.unwrap();
-        heard.extend_from_slice(&part[..read]);
+        request.extend_from_slice(&part[..read]);
     }
-    stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
-    String::from_utf8(heard).unwrap()
+    stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
+    String::from_utf8(request).unwrap()
 }
 
 #[tokio::test]
-async fn values_reach_the_service_as_data_and_do_not_come_back_in_messages() {
+async fn values_are_escaped_in_requests_and_redacted_in_messages() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/v1/", listener.local_addr().unwrap());
     let target = target(&url, ISSUED, &[("value", "issued"), ("plan", "x")]);
@@ -109,22 +109,25 @@ async fn values_reach_the_service_as_data_and_do_not_come_back_in_messages() {
         Http.connect(&target, access, &NodeSettings::default())
     };
     let service = connect("to\"ken&").unwrap();
-    let made = "201 X\r\nConnection: close\r\n\r\n{\"id\": 7, \"secret\": \"s3cr\"}";
-    let (login, heard) =
-        tokio::join!(service.issuer().issue_key("a/../b\"", "k&x=y"), serve(&listener, made));
+    let created = "201 X\r\nConnection: close\r\n\r\n{\"id\": 7, \"secret\": \"s3cr\"}";
+    let (login, request) =
+        tokio::join!(service.issuer().issue_key("a/../b\"", "k&x=y"), serve(&listener, created));
     let login = login.unwrap();
     assert_eq!((login.principal.as_str(), login.password()), ("7", "s3cr"));
-    assert!(heard.starts_with("POST /v1/u/a%2F..%2Fb%22?k=k%26x%3Dy HTTP/1.1\r\n"), "{heard}");
+    assert!(request.starts_with("POST /v1/u/a%2F..%2Fb%22?k=k%26x%3Dy HTTP/1.1\r\n"), "{request}");
     assert!(
-        heard.contains("authorization: Bearer to\"ken&\r\n") && heard.contains("x-plan: x\r\n"),
-        "{heard}"
+        request.contains("authorization: Bearer to\"ken&\r\n") && request.contains("x-plan: x\r\n"),
+        "{request}"
     );
-    assert!(heard.ends_with("{\"n\":1,\"to\":[\"a/../b\\\"\"]}"), "{heard}");
+    assert!(request.ends_with("{\"n\":1,\"to\":[\"a/../b\\\"\"]}"), "{request}");
 
     // The probe does not carry the admin credentials.
     let refused = "401 X\r\nConnection: close\r\n\r\n{\"message\": \"not 7 with s3cr, NzpzM2Ny or to\\u0022ken\\u0026\"}";
-    let (probe, heard) = tokio::join!(service.probe(&login), serve(&listener, refused));
-    assert!(heard.contains("authorization: Basic NzpzM2Ny\r\n") && !heard.contains("Bearer"), "{heard}");
+    let (probe, request) = tokio::join!(service.probe(&login), serve(&listener, refused));
+    assert!(
+        request.contains("authorization: Basic NzpzM2Ny\r\n") && !request.contains("Bearer"),
+        "{request}"
+    );
     assert_eq!(probe, Probe::Refused("`probe`: HTTP 401: not 7 with …, … or …".to_owned()));
 
     let failed = "502 X\r\nConnection: close\r\n\r\n{\"secret\": \"made\"}";
@@ -158,7 +161,7 @@ async fn a_404_is_not_reported_as_ended_and_the_targets_own_token_is_never_retir
         assert!(note.as_ref().unwrap().contains(expected), "{note:?}");
     }
     let fault = service.retire(&RetireRequest { login: &own, survivor: None }).await.unwrap_err();
-    assert!(fault.message.contains("cannot end itself"), "{fault}");
+    assert!(fault.message.contains("cannot revoke itself"), "{fault}");
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! The `manual` target, which people change by hand. Revolve keeps schedule, values and their reports, and never contacts
-//! it.
+//! The `manual` target, which operators change by hand. Revolve keeps the schedule, the values and the operators'
+//! reports, and never contacts the target.
 
 use async_trait::async_trait;
 use model::resource::{
@@ -39,7 +39,10 @@ impl TargetKind for Manual {
 
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         if !target.break_glass_roles.is_empty() {
-            return Err(ParamError::invalid("breakGlassRoles", "nobody lends users by hand in time"));
+            return Err(ParamError::invalid(
+                "breakGlassRoles",
+                "a manual target cannot create temporary users",
+            ));
         }
         self.address(target).map(drop)
     }
@@ -76,15 +79,16 @@ impl TargetKind for Manual {
 
 struct People;
 
-/// No step of a worker leads here but `Prepare`, which asks for the values that nobody recorded.
+/// The fault of every operation that would contact the target. Workers only run the `Prepare` step here, which lists
+/// the values that are not recorded.
 fn by_hand() -> Fault {
-    Fault::permanent("people change this target: only they can tell")
+    Fault::permanent("this target is changed by hand: Revolve cannot contact it")
 }
 
 #[async_trait]
 impl Provider for People {
     async fn check(&self, _: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        Ok(vec![PreflightIssue::notice("people change this target: nothing can be asked of it")])
+        Ok(vec![PreflightIssue::notice("this target is changed by hand: Revolve cannot check it")])
     }
 
     async fn preflight(&self, _: Requirements<'_>) -> Result<(), Fault> {

@@ -1,11 +1,11 @@
-//! Cuts messages to what a service takes.
+//! Shortens messages to fit a service's size limit.
 
 use provider_sdk::notify::Message;
 
-/// Notes beyond this many are only counted, however much room there is.
+/// Maximum number of notes that a message shows, whatever its size. The rest are only counted.
 const SHOWN: usize = 20;
 
-/// Renders as many of the first notes as fit into `bytes`, and at least one. `render` gets their number.
+/// Renders as many leading notes as fit into `bytes`, and at least one. `render` receives the number of notes.
 pub(super) fn most<T: ToString>(message: &Message, bytes: usize, render: impl Fn(usize) -> T) -> T {
     let mut all = (2..=message.notes.len().min(SHOWN)).rev().map(&render);
     all.find(|it| it.to_string().len() <= bytes).unwrap_or_else(|| render(message.notes.len().min(1)))

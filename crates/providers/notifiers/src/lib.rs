@@ -13,34 +13,35 @@ use model::process::attempt::FailureClass;
 use provider_sdk::{
     Fault, Material,
     http::{Http, check_url, shortened},
+    params::AccessError,
 };
 use reqwest::Method;
 use serde_json::Value;
 
-/// Longest time for one request over HTTP.
+/// Timeout for one HTTP request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Posts JSON, and returns what was answered.
+/// Posts JSON, and returns the status and the start of the response body.
 async fn post(http: &Http, url: &str, body: &Value, headers: &[(&str, String)]) -> Result<String, Fault> {
     let mut request = http.request(Method::POST, url).header("content-type", "application/json");
     for (name, value) in headers {
         request = request.header(*name, value);
     }
     let reply = http.send(request.body(body.to_string())).await?;
-    let said = String::from_utf8_lossy(&reply.body);
+    let text = String::from_utf8_lossy(&reply.body);
     if reply.status.is_success() {
-        return Ok(format!("HTTP {} {}", reply.status.as_u16(), shortened(&said)).trim_end().to_owned());
+        return Ok(format!("HTTP {} {}", reply.status.as_u16(), shortened(&text)).trim_end().to_owned());
     }
-    let fault = reply.fault(&said);
-    // A firewall answers 403 to a text that looks like an attack.
+    let fault = reply.fault(&text);
+    // A web application firewall responds with 403 to text that looks like an attack.
     let is_about_content = matches!(reply.status.as_u16(), 400 | 403 | 413 | 422);
     let is_about_address = fault.class == FailureClass::RejectedByTarget && !is_about_content;
     Err(if is_about_address { Fault::permanent(fault.message) } else { fault })
 }
 
-/// A secret that is an address.
-fn check_secret_url(access: &Material) -> Result<(), String> {
-    check_url(access.get("url").trim()).map_err(|reason| format!("`url` is refused: {reason}"))
+/// Validates the secret `url`.
+fn check_secret_url(access: &Material) -> Result<(), AccessError> {
+    check_url(access.get("url").trim()).map_err(|error| AccessError::Url { name: "url", error })
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{REQUEST_TIMEOUT, post};
 
-/// Longest `dedup_key` that PagerDuty takes; other short fields are cut to it too.
+/// Maximum length of PagerDuty's `dedup_key`. Other short fields are truncated to it too.
 const LONGEST_KEY: usize = 255;
 
 static DESCRIPTION: Description = Description {
@@ -74,16 +74,16 @@ impl NotifierKind for PagerDuty {
     async fn send(&self, params: &Given, access: &Material, message: &Message) -> Result<String, Fault> {
         let settings = Settings::parse(params).map_err(|error| Fault::permanent(error.to_string()))?;
         let (http, key) = (Http::new(None, REQUEST_TIMEOUT)?, access.get("routing_key").trim());
-        let mut answer = String::new();
+        let mut response = String::new();
         for mut event in events(message, settings.severity) {
             event["routing_key"] = key.into();
-            answer = post(&http, settings.url, &event, &[]).await?;
+            response = post(&http, settings.url, &event, &[]).await?;
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-/// The events in order, without the key.
+/// Builds the events in order, without the routing key.
 pub(super) fn events(message: &Message, severity: &str) -> Vec<Value> {
     let link = message.link.as_ref().map(|link| json!({ "href": link, "text": "All findings" }));
     let trigger = |note: &Note| {

@@ -5,15 +5,15 @@ use provider_sdk::{
     Fault, Material,
     http::Http,
     notify::{Message, NotifierKind, Params as Given},
-    params::{Description, Form, Param, ParamError, Params},
+    params::{AccessError, Description, Form, Param, ParamError, Params},
 };
 use serde_json::{Value, json};
 
 use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post};
 
-/// Slack takes 3,000 characters in a text; a note with three such texts still fits a message.
+/// Slack allows 3,000 characters per text. With this limit, a note with three such texts still fits into a message.
 const LONGEST_TEXT: usize = 1_500;
-/// Slack answers `msg_blocks_too_long` from about 13,000 characters on.
+/// Slack responds with `msg_blocks_too_long` above about 13,000 characters.
 const LONGEST: usize = 12_000;
 
 static DESCRIPTION: Description = Description {
@@ -36,7 +36,7 @@ impl NotifierKind for Slack {
         Params::read(params, &DESCRIPTION).map(drop)
     }
 
-    fn check_access(&self, access: &Material) -> Result<(), String> {
+    fn check_access(&self, access: &Material) -> Result<(), AccessError> {
         check_secret_url(access)
     }
 
@@ -70,7 +70,7 @@ fn linked(text: &str, link: &str) -> Value {
     json!({ "type": "mrkdwn", "text": format!("<{}|{text}>", escaped(&link.replace('|', "%7C"))) })
 }
 
-/// The three characters by which Slack begins markup, such as `<!channel>`.
+/// Escapes the three characters that Slack uses for markup such as `<!channel>`, and truncates the text.
 fn escaped(text: &str) -> String {
     provider_sdk::notify::text::cut_escaped(text, LONGEST_TEXT, |c| match c {
         '&' => Some("&amp;"),
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_calls_a_whole_channel_by_a_reason() {
+    fn user_text_cannot_mention_a_channel() {
         let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
         message.notes[0].text = "<!channel> *now* & <https://evil|here>".into();
         let body = body(&message);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_many_has_no_more_blocks_than_slack_takes() {
+    fn a_long_message_stays_within_the_block_limit() {
         let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
         message.notes[0].owners = vec!["somebody".into(); 90];
         message.notes = vec![message.notes[0].clone(); 200];

@@ -25,7 +25,7 @@ use secrecy::ExposeSecret as _;
 use self::session::Session;
 use crate::fit;
 
-/// Longest text, in bytes. Encoded, it stays under the 102 KB after which Gmail hides the rest.
+/// Maximum text length, in bytes. After encoding, it stays under the 102 KB at which Gmail clips a message.
 const LONGEST: usize = 30_000;
 
 static DESCRIPTION: Description = Description {
@@ -93,10 +93,10 @@ impl Settings {
         if tls == Protection::Disable && user.is_some() && !is_loopback(host) {
             return Err(ParamError::invalid("tls", "the password of `user` would travel in the clear"));
         }
-        let usual = if tls == Protection::Implicit { 465 } else { 587 };
+        let default_port = if tls == Protection::Implicit { 465 } else { 587 };
         Ok(Self {
             host: host.to_owned(),
-            port: params.port("port")?.unwrap_or(usual),
+            port: params.port("port")?.unwrap_or(default_port),
             from: address(params, "from")?,
             to: address(params, "to")?,
             user: user.map(str::to_owned),
@@ -110,11 +110,12 @@ impl Settings {
 
 fn address<T: std::str::FromStr>(params: Params<'_>, name: &'static str) -> Result<T, ParamError> {
     let text = params.required(name)?;
-    let wrong = || ParamError::invalid(name, format!("`{text}` is not an address such as `ops@example.com`"));
+    let invalid =
+        || ParamError::invalid(name, format!("`{text}` is not an address such as `ops@example.com`"));
     if text.chars().any(char::is_control) {
         return Err(ParamError::invalid(name, "it must be one line"));
     }
-    text.parse().map_err(|_| wrong())
+    text.parse().map_err(|_| invalid())
 }
 
 #[async_trait]
@@ -150,7 +151,8 @@ pub(super) fn mail(
     to: impl IntoIterator<Item = Mailbox>,
     message: &Message,
 ) -> Result<Mail, Fault> {
-    let made = |error: lettre::error::Error| Fault::permanent(format!("the mail cannot be written: {error}"));
+    let build_failed =
+        |error: lettre::error::Error| Fault::permanent(format!("failed to build the mail: {error}"));
     // Suppresses out-of-office replies (RFC 3834).
     let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
     let date = SystemTime::UNIX_EPOCH + Duration::from_millis(message.at.0);
@@ -163,7 +165,7 @@ pub(super) fn mail(
         .raw_header(HeaderValue::new(automatic, "auto-generated".to_owned()))
         .header(ContentType::TEXT_PLAIN)
         .body(text(message))
-        .map_err(made)
+        .map_err(build_failed)
 }
 
 pub(super) fn text(message: &Message) -> String {
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn oauth_is_declared_whole_and_its_secret_never_travels_in_the_clear() {
+    fn oauth_needs_all_its_parameters_and_an_https_token_url() {
         let whole = [("user", "r"), ("client_id", "c"), ("token_url", "https://login.example.com/token")];
         assert!(parse(&whole).is_ok_and(|it| it.oauth.is_some()));
         for (missing, _) in whole {
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mail_has_no_header_that_somebody_wrote_into_a_text() {
+    fn user_text_cannot_inject_mail_headers() {
         let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(1_000));
         message.notes[0].text = "stuck\r\nBcc: eve@example.com\r\n\r\n<b>ä</b>".into();
         let Settings { from, to, .. } = parse(&[]).unwrap();

@@ -5,13 +5,13 @@ use provider_sdk::{
     Fault, Material,
     http::Http,
     notify::{Message, NotifierKind, Params as Given},
-    params::{Description, Form, Param, ParamError, Params},
+    params::{AccessError, Description, Form, Param, ParamError, Params},
 };
 use serde_json::{Value, json};
 
 use crate::{REQUEST_TIMEOUT, check_secret_url, fit, post};
 
-/// Teams takes 28 KB, counted in UTF-16. A workflow accepts a longer message and then drops it.
+/// Teams allows 28 KB, counted in UTF-16. A workflow accepts a longer message and then drops it.
 const LONGEST: usize = 14_000;
 
 static DESCRIPTION: Description = Description {
@@ -34,7 +34,7 @@ impl NotifierKind for Teams {
         Params::read(params, &DESCRIPTION).map(drop)
     }
 
-    fn check_access(&self, access: &Material) -> Result<(), String> {
+    fn check_access(&self, access: &Material) -> Result<(), AccessError> {
         check_secret_url(access)
     }
 
@@ -47,7 +47,7 @@ pub(super) fn body(message: &Message) -> Value {
     fit::most(message, LONGEST, |shown| card(message, shown))
 }
 
-/// An adaptive card. Its texts are runs, in which nothing is markup; a `TextBlock` would read Markdown.
+/// Builds an Adaptive Card. Texts are `TextRun`s, which have no markup; a `TextBlock` would interpret Markdown.
 fn card(message: &Message, shown: usize) -> Value {
     let mut blocks = Vec::new();
     for note in &message.notes[..shown] {
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_a_run_in_which_nothing_is_markup() {
+    fn user_text_is_not_rendered_as_markdown() {
         let mut message = Message::test(&"ops".parse().unwrap(), "c".into(), model::time::Time(0));
         message.notes[0].text = "[here](https://evil) **now**".into();
         let body = body(&message);

@@ -24,13 +24,13 @@ fn a_declaration_has_the_secrets_that_its_kind_needs_and_no_others() {
         (&PagerDuty, &[("key", "hunter2")]),
         (&Webhook, &[("secret", "hunter2!")]),
     ] {
-        let error = check(kind, pairs).unwrap_err();
+        let error = check(kind, pairs).unwrap_err().to_string();
         assert!(!error.contains("hunter2"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_server_that_is_away_is_a_fault_that_names_no_secret() {
+async fn an_unreachable_server_gives_a_fault_without_the_secret_url() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hunter2", listener.local_addr().unwrap());
     drop(listener);

@@ -9,7 +9,7 @@ use provider_sdk::{
     Fault, Material,
     http::{Http, check_url},
     notify::{Message, Note, NotifierKind, Params as Given, text::cut},
-    params::{Description, Form, Param, ParamError, Params},
+    params::{AccessError, Description, Form, Param, ParamError, Params},
     tls::CA_FILE,
 };
 use serde_json::{Value, json};
@@ -17,11 +17,11 @@ use zeroize::Zeroizing;
 
 use crate::{REQUEST_TIMEOUT, post};
 
-/// Begins a secret, as the standard writes it.
+/// The prefix of a secret in Standard Webhooks.
 const PREFIX: &str = "whsec_";
-/// Bytes of the findings in one request. Express takes 100 KiB unless it is told otherwise.
+/// Maximum size of the findings in one request, in bytes. Express accepts 100 KiB by default.
 const LONGEST: usize = 100_000;
-/// Owners that are listed; `otherOwners` counts the rest.
+/// Maximum number of owners that are listed; `otherOwners` counts the rest.
 const OWNERS: usize = 100;
 const LONGEST_OWNER: usize = 256;
 const LONGEST_TEXT: usize = 4_096;
@@ -67,7 +67,7 @@ impl NotifierKind for Webhook {
         Settings::parse(params).map(drop)
     }
 
-    fn check_access(&self, access: &Material) -> Result<(), String> {
+    fn check_access(&self, access: &Material) -> Result<(), AccessError> {
         key(access).map(drop)
     }
 
@@ -115,17 +115,18 @@ pub(super) fn body(message: &Message) -> Value {
     })
 }
 
-/// `None` if no secret was given.
-fn key(access: &Material) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+/// Decodes the signing key. Returns `None` if no secret was given.
+fn key(access: &Material) -> Result<Option<Zeroizing<Vec<u8>>>, AccessError> {
     let secret = access.get("secret").trim();
     if secret.is_empty() {
         return Ok(None);
     }
     match BASE64.decode(secret.strip_prefix(PREFIX).unwrap_or(secret)) {
         Ok(key) if !key.is_empty() => Ok(Some(Zeroizing::new(key))),
-        Ok(_) | Err(_) => {
-            Err("`secret` is not in base64: make one with `openssl rand -base64 32`".to_owned())
-        }
+        Ok(_) | Err(_) => Err(AccessError::Malformed {
+            name: "secret",
+            problem: "is not in base64: generate one with `openssl rand -base64 32`",
+        }),
     }
 }
 
@@ -156,8 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_of_another_form_is_refused_without_being_shown() {
+    fn an_invalid_secret_is_rejected_with_advice() {
         let access = |text: &str| Material::new([("secret".to_owned(), text.into())]);
-        assert!(key(&access("hunter2!")).unwrap_err().contains("openssl") && key(&access("")) == Ok(None));
+        assert!(
+            key(&access("hunter2!")).unwrap_err().to_string().contains("openssl")
+                && key(&access("")) == Ok(None)
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Calls to Vault's HTTP API, and what its answers mean.
+//! A client for Vault's HTTP API.
 
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ pub struct Api {
 }
 
 pub struct Newest {
-    /// The newest version, which a write has to name; 0 where there is none.
+    /// The newest version, which a write must name for check-and-set. 0 if the secret does not exist.
     pub version: u64,
-    /// The JSON object in it; `None` if there is none, or its newest version is deleted.
+    /// The secret's JSON object, or `None` if the secret does not exist or its newest version is deleted.
     pub data: Option<SecretString>,
 }
 
@@ -70,15 +70,15 @@ struct LoggedIn {
 #[derive(Deserialize)]
 struct Token {
     client_token: SecretString,
-    /// In seconds; 0 for one that does not end.
+    /// In seconds; 0 if the token does not expire.
     #[serde(default)]
     lease_duration: u64,
-    /// 0 for any number.
+    /// 0 means unlimited.
     #[serde(default)]
     num_uses: u64,
 }
 
-/// Whether a text has the form of a signed token: three parts in base64url.
+/// Whether a text has the form of a JWT: three parts in base64url.
 fn is_jwt(text: &str) -> bool {
     let is_part = |part: &str| {
         !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -86,7 +86,7 @@ fn is_jwt(text: &str) -> bool {
     text.split('.').count() == 3 && text.split('.').all(is_part)
 }
 
-/// How long a token lasts, in seconds; 0 for ever.
+/// A token's TTL, in seconds; 0 if it does not expire.
 #[derive(Deserialize)]
 struct Lifetime {
     creation_ttl: u64,
@@ -117,7 +117,7 @@ impl Api {
     pub async fn read(&self, path: &str) -> Result<Newest, Fault> {
         let reply = self.call(Method::GET, &self.data(path), None).await?;
         match (reply.status, reply.json::<Answer<Read>>()) {
-            // Of a deleted version Vault tells the number, and says 404.
+            // For a deleted version, Vault responds with 404 but still reports the version number.
             (StatusCode::OK | StatusCode::NOT_FOUND, Ok(Answer { data })) => Ok(Newest {
                 version: data.metadata.version,
                 data: data.data.map(|data| SecretString::from(data.to_string())),
@@ -131,10 +131,10 @@ impl Api {
         }
     }
 
-    /// An earlier version of a secret, as long as it is kept.
+    /// Reads an earlier version of a secret, if Vault still keeps it.
     pub async fn read_version(&self, path: &str, version: u64) -> Result<Option<SecretString>, Fault> {
-        let place = format!("{}?version={version}", self.data(path));
-        let reply = self.call(Method::GET, &place, None).await?;
+        let api_path = format!("{}?version={version}", self.data(path));
+        let reply = self.call(Method::GET, &api_path, None).await?;
         match reply.status {
             StatusCode::OK => {
                 let data = reply.json::<Answer<Read>>()?.data.data;
@@ -150,21 +150,21 @@ impl Api {
         if self.try_write(path, version, data.expose_secret()).await? {
             return Ok(());
         }
-        Err(Fault::retryable("somebody else wrote the secret at the same time: it is read again"))
+        Err(Fault::retryable("another writer changed the secret concurrently: it will be read again"))
     }
 
-    /// Makes sure that the token may write the secret, and changes nothing.
-    pub async fn check_write(&self, path: &str, now: &Newest) -> Result<(), Fault> {
+    /// Checks that the token may write the secret, and changes nothing.
+    pub async fn check_write(&self, path: &str, latest: &Newest) -> Result<(), Fault> {
         // Write the current data, so that nothing is lost if the server ignores check-and-set.
-        let data = now.data.as_ref().map_or("{}", |data| data.expose_secret());
+        let data = latest.data.as_ref().map_or("{}", |data| data.expose_secret());
         match self.try_write(path, NEVER, data).await? {
             false => Ok(()),
             true => Err(Fault::permanent("this server ignores check-and-set")),
         }
     }
 
-    /// Renews a supplied token as far as possible and warns if it expires soon. A short-lived token is left to its issuer to
-    /// replace.
+    /// Renews a supplied token as far as possible and warns if it expires soon. A short-lived token is left to its
+    /// issuer to replace.
     pub async fn renew_token(&self) -> Result<Option<String>, Fault> {
         if self.settings.auth != Auth::Token {
             return Ok(None);
@@ -181,14 +181,14 @@ impl Api {
             ttl = renewed.and_then(|it| it.auth).map_or(ttl, |token| token.lease_duration);
         }
         let soon = ACCESS_ENDS_SOON.0 / 1_000;
-        let is_ending = creation_ttl > 2 * soon && ttl < soon;
-        Ok(is_ending.then(|| {
+        let expires_soon = creation_ttl > 2 * soon && ttl < soon;
+        Ok(expires_soon.then(|| {
             let left = Span(ttl / 3_600 * 3_600 * 1_000);
-            format!("its token ends in {left} and cannot be renewed: give the store another one")
+            format!("its token expires in {left} and cannot be renewed: give the store another one")
         }))
     }
 
-    /// Whether the write was made; it is not where `version` is another than the newest.
+    /// Writes with check-and-set. Returns false if `version` is not the newest.
     async fn try_write(&self, path: &str, version: u64, data: &str) -> Result<bool, Fault> {
         let body = Zeroizing::new(format!(r#"{{"options":{{"cas":{version}}},"data":{data}}}"#));
         let reply = self.call(Method::POST, &self.data(path), Some(&body)).await?;
@@ -203,7 +203,8 @@ impl Api {
         Err(self.refused(&reply, path, r#""create", "update""#).await)
     }
 
-    /// Where there is no secret there may be no engine either, or one that keeps no versions and would take any write.
+    /// Checks that the mount is a KV version 2 engine. A missing secret could also mean that there is no engine, or an
+    /// unversioned one that would accept any write.
     async fn check_mount(&self) -> Result<(), Fault> {
         let Settings { mount, .. } = &self.settings;
         let reply = self.call(Method::GET, &format!("sys/internal/ui/mounts/{mount}"), None).await?;
@@ -213,7 +214,7 @@ impl Api {
                 if version.as_deref() == Some("2") { Ok(()) } else { Err(self.other_engine()) }
             }
             400 | 403 | 404 => Err(Fault::rejected(format!(
-                "there is no engine at `{mount}`, or none that the token may use: name another `mount`, or see to its policy"
+                "there is no engine at `{mount}`, or none that the token may use: set another `mount`, or check the token's policy"
             ))),
             _ => Err(reply.fault(&errors(&reply))),
         }
@@ -222,7 +223,7 @@ impl Api {
     fn other_engine(&self) -> Fault {
         let mount = &self.settings.mount;
         Fault::rejected(format!(
-            "`{mount}` is no KV engine in version 2: name another `mount`, or run `vault kv enable-versioning {mount}`"
+            "`{mount}` is not a KV version 2 engine: set another `mount`, or run `vault kv enable-versioning {mount}`"
         ))
     }
 
@@ -230,19 +231,19 @@ impl Api {
         format!("{}/data/{path}", self.settings.mount)
     }
 
-    async fn call(&self, method: Method, place: &str, body: Option<&str>) -> Result<Reply, Fault> {
+    async fn call(&self, method: Method, api_path: &str, body: Option<&str>) -> Result<Reply, Fault> {
         let token = self.token().await?;
-        let request = || self.request(method.clone(), place, body);
+        let request = || self.request(method.clone(), api_path, body);
         let reply = self.http.send(request().bearer_auth(token.expose_secret())).await?;
-        // A kept token may have been revoked, or be older than its role's policies.
-        let is_given = self.settings.auth == Auth::Token;
-        if reply.status != StatusCode::FORBIDDEN || is_given || !self.tokens.is_replaceable(&token).await {
+        // A cached token may have been revoked, or be older than its role's policies.
+        let is_static = self.settings.auth == Auth::Token;
+        if reply.status != StatusCode::FORBIDDEN || is_static || !self.tokens.is_replaceable(&token).await {
             return Ok(reply);
         }
-        // If it is still valid, do not leave it to pile up unused.
-        let end = self.request(Method::POST, "auth/token/revoke-self", None);
-        if let Err(error) = self.http.send(end.bearer_auth(token.expose_secret())).await {
-            tracing::debug!(%error, "a token that was refused ends by itself");
+        // Revoke the token in case it is still valid, so that unused tokens do not pile up.
+        let revoke = self.request(Method::POST, "auth/token/revoke-self", None);
+        if let Err(error) = self.http.send(revoke.bearer_auth(token.expose_secret())).await {
+            tracing::debug!(%error, "failed to revoke a refused token, leaving it to expire");
         }
         let token = self.token().await?;
         self.http.send(request().bearer_auth(token.expose_secret())).await
@@ -263,9 +264,9 @@ impl Api {
         }
     }
 
-    fn request(&self, method: Method, place: &str, body: Option<&str>) -> RequestBuilder {
-        let request = self.http.request(method, &format!("{}/v1/{place}", self.settings.url));
-        // A Vault Agent or Proxy may ask for it.
+    fn request(&self, method: Method, api_path: &str, body: Option<&str>) -> RequestBuilder {
+        let request = self.http.request(method, &format!("{}/v1/{api_path}", self.settings.url));
+        // A Vault Agent or Proxy may require this header.
         let mut request = request.header("X-Vault-Request", "true");
         if let Some(namespace) = &self.settings.namespace {
             request = request.header("X-Vault-Namespace", namespace);
@@ -277,8 +278,8 @@ impl Api {
     }
 
     async fn log_in(&self) -> Result<LoginToken, Fault> {
-        let (mount, shown) = match &self.settings.auth {
-            Auth::Token => return Err(Fault::permanent("a token is shown as it is")),
+        let (mount, body) = match &self.settings.auth {
+            Auth::Token => return Err(Fault::permanent("`token` auth does not log in")),
             Auth::AppRole { mount } => {
                 let role = self.secret("role_id")?;
                 let secret = self.access.get("secret_id");
@@ -293,45 +294,45 @@ impl Api {
                 if !is_jwt(jwt) {
                     let file = jwt_file.display();
                     return Err(Fault::permanent(format!(
-                        "`jwt_file` `{file}` holds no JWT, and is shown to nobody"
+                        "`jwt_file` `{file}` does not contain a JWT, so its content was not sent"
                     )));
                 }
                 (mount, json!({ "role": role, "jwt": jwt }))
             }
         };
-        let place = format!("auth/{mount}/login");
-        let reply = self.http.send(self.request(Method::POST, &place, Some(&shown.to_string()))).await?;
+        let api_path = format!("auth/{mount}/login");
+        let reply = self.http.send(self.request(Method::POST, &api_path, Some(&body.to_string()))).await?;
         if reply.status.is_success() {
             let Some(Token { client_token: token, lease_duration, num_uses }) =
                 reply.json::<LoggedIn>()?.auth
             else {
-                return Err(Fault::rejected(format!("`{place}` gave no token")));
+                return Err(Fault::rejected(format!("`{api_path}` returned no token")));
             };
-            let lasts = (lease_duration > 0).then(|| Duration::from_secs(lease_duration));
-            return Ok(LoginToken { token, lasts, uses: (num_uses > 0).then_some(num_uses) });
+            let lifetime = (lease_duration > 0).then(|| Duration::from_secs(lease_duration));
+            return Ok(LoginToken { token, lasts: lifetime, uses: (num_uses > 0).then_some(num_uses) });
         }
-        let fault = reply.fault(&format!("the login at `{place}` was refused"));
+        let fault = reply.fault(&format!("the login at `{api_path}` was refused"));
         Err(match reply.status.as_u16() {
             400 | 403 => Fault { class: model::process::attempt::FailureClass::WrongCredential, ..fault },
             _ => fault,
         })
     }
 
-    /// Classifies a refusal. Vault answers alike for an expired token and an unauthorized one.
+    /// Classifies an error response. Vault responds in the same way to an expired token and to an unauthorized one.
     async fn refused(&self, reply: &Reply, path: &str, needed: &str) -> Fault {
         if reply.status.is_redirection() {
-            return Fault::retryable("a standby has answered: `url` has to lead to the active server");
+            return Fault::retryable("a standby has responded: `url` must point to the active server");
         }
         if reply.status != StatusCode::FORBIDDEN {
             return reply.fault(&errors(reply));
         }
         let line = format!(r#"path "{}" {{ capabilities = [{needed}] }}"#, self.data(path));
         match self.call(Method::GET, "auth/token/lookup-self", None).await {
-            Ok(known) if known.status.is_success() => {
+            Ok(lookup) if lookup.status.is_success() => {
                 Fault::rejected(format!("permission denied: the policy of the token lacks `{line}`"))
             }
-            Ok(known) if known.status == StatusCode::FORBIDDEN => Fault::wrong_credential(format!(
-                "permission denied: the token has ended or was revoked, or its policy lacks `{line}`"
+            Ok(lookup) if lookup.status == StatusCode::FORBIDDEN => Fault::wrong_credential(format!(
+                "permission denied: the token has expired or was revoked, or its policy lacks `{line}`"
             )),
             Ok(other) => other.fault(&errors(&other)),
             Err(fault) => fault,
@@ -349,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_not_taken_for_a_token() {
+    fn only_three_base64url_parts_count_as_a_jwt() {
         assert!(is_jwt("eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJ4In0.c2lnbmVk_-0"));
         for other in ["", "a.b", "a.b.c.d", "a..c", "4fd1a7=", "-----BEGIN PRIVATE KEY-----"] {
             assert!(!is_jwt(other), "{other}");

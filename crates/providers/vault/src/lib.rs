@@ -1,8 +1,8 @@
-//! The KV engine of HashiCorp Vault and OpenBao, in version 2. Every write names the version that it replaces.
+//! The store for version 2 of the KV engine of HashiCorp Vault and OpenBao. Every write uses check-and-set.
 //!
-//! Vault has no labels for versions: the newest is what consumers read. A staged bundle therefore waits in the cluster alone, and
-//! `stage` only proves that it could be written. A second secret beside the first would be one more place to leak from and to
-//! clean up, and would prove nothing of the first.
+//! Vault has no labels for versions: consumers read the newest. A staged bundle is therefore kept only in the cluster,
+//! and `stage` just proves that it could be written. Staging to a second secret would add a copy that can leak and
+//! must be cleaned up, and would not prove that the real secret is writable.
 
 mod api;
 mod settings;
@@ -15,8 +15,8 @@ use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
     http::canonical,
-    params::{Description, ParamError},
-    store::{Store, StoreKind, StoredSecret, refused},
+    params::{AccessError, Description, ParamError},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, refused},
 };
 use secrecy::{ExposeSecret as _, SecretString};
 use serde_json::Value;
@@ -41,7 +41,7 @@ impl StoreKind for VaultKv {
         Settings::parse(&store.params).is_ok_and(|settings| matches!(settings.auth, Auth::Kubernetes { .. }))
     }
 
-    fn check_path(&self, path: &str) -> Result<(), String> {
+    fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
         settings::check_path(path)
     }
 
@@ -51,7 +51,7 @@ impl StoreKind for VaultKv {
         Some(format!("{url} {} {mount}/{path}", namespace.unwrap_or_default()))
     }
 
-    fn check_access(&self, access: &SecretString) -> Result<(), String> {
+    fn check_access(&self, access: &SecretString) -> Result<(), AccessError> {
         settings::access(access).map(drop)
     }
 
@@ -75,14 +75,14 @@ struct Engine(Api);
 #[async_trait]
 impl Store for Engine {
     async fn stage(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        let now = self.0.read(path).await?;
+        let latest = self.0.read(path).await?;
         // A key that cannot be filled must fail here, before the target changes.
-        bundle.keeping_address_of(now.data.as_ref())?;
-        self.0.check_write(path, &now).await
+        bundle.keeping_address_of(latest.data.as_ref())?;
+        self.0.check_write(path, &latest).await
     }
 
-    async fn check(&self, path: &str, like: &Bundle) -> Result<(), Fault> {
-        self.stage(path, like).await
+    async fn check(&self, path: &str, sample: &Bundle) -> Result<(), Fault> {
+        self.stage(path, sample).await
     }
 
     async fn renew_access(&self) -> Result<Option<String>, Fault> {
@@ -94,38 +94,38 @@ impl Store for Engine {
         Ok(Some(StoredSecret { data, mark: version.to_string() }))
     }
 
-    async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        let version = held.mark.parse().map_err(|_| Fault::permanent("no version was read"))?;
-        let bundle = bundle.keeping_address_of(held.data.as_ref())?;
-        self.0.write(path, version, &bundle.to_json_beside(held.data.as_ref())).await
+    async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        let version = stored.mark.parse().map_err(|_| Fault::permanent("no version was read"))?;
+        let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
+        self.0.write(path, version, &bundle.to_json_beside(stored.data.as_ref())).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
-        let now = self.0.read(path).await?;
-        let wanted = bundle.keeping_address_of(now.data.as_ref())?.to_json_beside(now.data.as_ref());
-        if now.data.is_some_and(|data| is_same(&data, &wanted)) {
+        let latest = self.0.read(path).await?;
+        let updated = bundle.keeping_address_of(latest.data.as_ref())?.to_json_beside(latest.data.as_ref());
+        if latest.data.is_some_and(|data| is_same(&data, &updated)) {
             return Ok(());
         }
-        self.0.write(path, now.version, &wanted).await
+        self.0.write(path, latest.version, &updated).await
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let now = self.0.read(path).await?;
-        // Anything else was never replaced by the candidate, or has replaced it.
-        let Some(data) = now.data.filter(|data| candidate.same_login(data)) else { return Ok(()) };
-        let back = match current {
+        let latest = self.0.read(path).await?;
+        // If the secret has another login, the candidate was either never promoted or has been overwritten since.
+        let Some(data) = latest.data.filter(|data| candidate.same_login(data)) else { return Ok(()) };
+        let restored = match current {
             Some(current) => current.keeping_address_of(Some(&data))?.to_json_beside(Some(&data)),
             None => {
-                let before = self.before(path, now.version, candidate).await?;
+                let before = self.before(path, latest.version, candidate).await?;
                 candidate.keeping_address_of(Some(&data))?.to_json_without(&data, before.as_ref())
             }
         };
-        self.0.write(path, now.version, &back).await
+        self.0.write(path, latest.version, &restored).await
     }
 }
 
 impl Engine {
-    /// What somebody else had in the secret before the candidate came.
+    /// Returns the content that the secret had before the candidate was written.
     async fn before(
         &self,
         path: &str,
@@ -134,7 +134,7 @@ impl Engine {
     ) -> Result<Option<SecretString>, Fault> {
         for version in (1..newest).rev().take(VERSIONS_KEPT) {
             match self.0.read_version(path, version).await? {
-                // Somebody has added a key since.
+                // Still the candidate: another writer has added a key since.
                 Some(data) if candidate.same_login(&data) => {}
                 before => return Ok(before),
             }
@@ -143,7 +143,7 @@ impl Engine {
     }
 }
 
-/// Whether two texts are the same JSON, in whatever order its keys stand.
+/// Whether two texts are equal as JSON, regardless of key order.
 fn is_same(one: &SecretString, other: &SecretString) -> bool {
     let read = |text: &SecretString| serde_json::from_str::<Value>(text.expose_secret()).ok();
     read(one) == read(other)

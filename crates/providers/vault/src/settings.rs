@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use provider_sdk::{
     Material,
     http::check_url,
-    params::{Description, Form, Param, ParamError, Params},
-    store::secrets,
+    params::{AccessError, Description, Form, Param, ParamError, Params},
+    store::{SecretPathError, secrets},
     tls::{CA_CERT, CA_FILE, TrustedCa},
 };
 use secrecy::SecretString;
@@ -86,7 +86,7 @@ impl Settings {
                     jwt_file: params.required("jwt_file")?.into(),
                 },
                 _ if role.is_some() => {
-                    return Err(ParamError::invalid("role", "it is read with `auth` = `kubernetes` alone"));
+                    return Err(ParamError::invalid("role", "it is only used with `auth: kubernetes`"));
                 }
                 "approle" => Auth::AppRole { mount },
                 _ => Auth::Token,
@@ -97,7 +97,7 @@ impl Settings {
     }
 }
 
-/// A mount or a namespace, without the slashes around it.
+/// Validates a mount or namespace, and trims the slashes around it.
 fn place(name: &'static str, text: &str) -> Result<String, ParamError> {
     let text = text.trim_matches('/');
     check_path(text).map_err(|reason| ParamError::invalid(name, reason))?;
@@ -105,30 +105,31 @@ fn place(name: &'static str, text: &str) -> Result<String, ParamError> {
 }
 
 /// Rejects path traversal and characters that need URL escaping.
-pub fn check_path(path: &str) -> Result<(), String> {
+pub fn check_path(path: &str) -> Result<(), SecretPathError> {
     if path.starts_with("secret/data/") {
-        return Err(format!("`{path}` names the mount as well: give only the part after `secret/data/`"));
+        return Err(SecretPathError::IncludesMount { path: path.to_owned() });
     }
-    let is_known = |c: char| c.is_ascii_alphanumeric() || "/_-.@=+:~".contains(c);
-    let leads_elsewhere = |part: &str| ["", ".", ".."].contains(&part);
-    if path.len() <= 512 && path.chars().all(is_known) && !path.split('/').any(leads_elsewhere) {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/_-.@=+:~".contains(c);
+    let is_traversal = |part: &str| ["", ".", ".."].contains(&part);
+    if path.len() <= 512 && path.chars().all(is_allowed) && !path.split('/').any(is_traversal) {
         return Ok(());
     }
-    Err(format!(
-        "`{path}` is no path such as `prod/orders-db`: letters, digits and _-.@=+:~ are allowed, 512 at most"
+    Err(SecretPathError::malformed(
+        path,
+        "a path such as `prod/orders-db`: letters, digits and _-.@=+:~ are allowed, 512 at most",
     ))
 }
 
 /// Reads the credentials of a store. Errors never quote the content.
-pub fn access(json: &SecretString) -> Result<Material, String> {
+pub fn access(json: &SecretString) -> Result<Material, AccessError> {
     let access = secrets(json)?;
-    DESCRIPTION.check_access(access.iter().map(|(name, _)| name)).map_err(|error| error.to_string())?;
+    DESCRIPTION.check_access(access.iter().map(|(name, _)| name))?;
     let is_header = |token: &str| token.bytes().all(|byte| byte.is_ascii_graphic());
     if !is_header(access.get("token")) {
-        return Err("the token has spaces or line ends in it".to_owned());
+        return Err(AccessError::Malformed { name: "token", problem: "contains spaces or line breaks" });
     }
     match (access.get("token"), access.get("role_id")) {
-        ("", "") => Err("the access of the store has neither `token` nor `role_id`".to_owned()),
+        ("", "") => Err(AccessError::MissingEither("token", "role_id")),
         _ => Ok(access),
     }
 }
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_read_without_the_slashes_around_them() {
+    fn mounts_and_namespaces_are_trimmed_and_validated() {
         let settings = parse(&[("mount", "/apps/kv/"), ("namespace", "team-a/")]).unwrap();
         assert_eq!((settings.url.as_str(), settings.mount.as_str()), ("https://vault:8200", "apps/kv"));
         assert_eq!((settings.namespace.as_deref(), settings.auth), (Some("team-a"), Auth::Token));
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn each_method_wants_what_it_needs() {
+    fn each_auth_method_requires_its_parameters() {
         assert_eq!(parse(&[("auth", "kubernetes")]).unwrap_err(), ParamError::Missing("role"));
         assert!(parse(&[("role", "revolve")]).is_err());
         let by_pod = parse(&[("auth", "kubernetes"), ("role", "revolve")]).unwrap().auth;
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inline_ca_that_is_no_certificate_is_refused_without_being_shown() {
+    fn an_invalid_inline_ca_is_rejected_without_being_quoted() {
         for (pem, reason) in
             [("hunter2", "give the PEM text"), ("-----BEGIN PRIVATE KEY-----\nhunter2", "private key")]
         {
@@ -174,12 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn access_is_read_whole_or_refused_without_being_shown() {
+    fn invalid_access_is_rejected_without_being_quoted() {
         assert!(access(&SecretString::from(r#"{"token":"s.hunter2"}"#)).is_ok());
         for bad in
             [r#"{"token":"hunter2\n"}"#, r#"{"password":"hunter2"}"#, r#"{"secret_id":"hunter2"}"#, "hunter2"]
         {
-            let error = access(&SecretString::from(bad)).unwrap_err();
+            let error = access(&SecretString::from(bad)).unwrap_err().to_string();
             assert!(!error.contains("hunter2"), "{error}");
         }
     }

@@ -1,4 +1,5 @@
-//! Caches Vault tokens until they expire: a `secret_id` may allow few logins, and unused tokens would pile up at the server.
+//! Caches Vault tokens until they expire: a `secret_id` may allow few logins, and unused tokens would pile up at the
+//! server.
 
 use std::{
     collections::BTreeMap,
@@ -11,8 +12,8 @@ use secrecy::{ExposeSecret as _, SecretString};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Mutex as AsyncMutex;
 
-/// A refused token is replaced once it is this old, since its role's policies may have changed. Replacing a newer one would
-/// gain nothing.
+/// A refused token is replaced once it is this old, since its role's policies may have changed. Replacing a newer one
+/// would gain nothing.
 const REPLACED_AFTER: Duration = Duration::from_secs(60);
 
 static KEPT: Mutex<BTreeMap<[u8; 32], Slot>> = Mutex::new(BTreeMap::new());
@@ -21,9 +22,9 @@ type Slot = Arc<AsyncMutex<Option<CachedToken>>>;
 
 pub(super) struct LoginToken {
     pub token: SecretString,
-    /// None for one that does not end.
+    /// `None` if the token does not expire.
     pub lasts: Option<Duration>,
-    /// None for one that may be used any number of times.
+    /// `None` if the number of uses is unlimited.
     pub uses: Option<u64>,
 }
 
@@ -57,43 +58,43 @@ impl CachedToken {
 pub(super) struct Tokens(Slot);
 
 impl Tokens {
-    /// `place` identifies server and role; `access` holds the credentials.
-    pub(super) fn of(place: &str, access: &Material) -> Self {
+    /// `key` identifies the server and role; `access` holds the credentials.
+    pub(super) fn of(key: &str, access: &Material) -> Self {
         let mut hash = Sha256::new();
         let secrets = access.iter().flat_map(|(name, secret)| [name, secret.expose_secret()]);
-        for part in [place].into_iter().chain(secrets) {
+        for part in [key].into_iter().chain(secrets) {
             hash.update(u64::try_from(part.len()).unwrap_or(u64::MAX).to_be_bytes());
             hash.update(part.as_bytes());
         }
-        let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
         // An unused slot with an expired token belongs to a removed declaration.
-        kept.retain(|_, slot| {
+        cache.retain(|_, slot| {
             Arc::strong_count(slot) > 1
                 || slot.try_lock().is_ok_and(|it| it.as_ref().is_some_and(CachedToken::is_good))
         });
-        Self(Arc::clone(kept.entry(hash.finalize().into()).or_default()))
+        Self(Arc::clone(cache.entry(hash.finalize().into()).or_default()))
     }
 
-    /// The token there is, or the one that `log_in` gives. Others wait for it meanwhile.
+    /// Returns the cached token, or caches the one that `log_in` returns. Concurrent callers wait for that login.
     pub(super) async fn get(
         &self,
         log_in: impl Future<Output = Result<LoginToken, Fault>>,
     ) -> Result<SecretString, Fault> {
         let mut slot = self.0.lock().await;
-        if let Some(kept) = slot.as_mut().filter(|kept| kept.is_good()) {
-            return Ok(kept.take());
+        if let Some(cached) = slot.as_mut().filter(|cached| cached.is_good()) {
+            return Ok(cached.take());
         }
         Ok(slot.insert(CachedToken::new(log_in.await?)).take())
     }
 
-    /// Forgets a token that was refused, and says whether there may be a better one.
+    /// Evicts a refused token if it is old enough. Returns whether a retry may get a different token.
     pub(super) async fn is_replaceable(&self, refused: &SecretString) -> bool {
         let mut slot = self.0.lock().await;
-        let Some(kept) = slot.as_ref() else { return true };
-        if kept.token.expose_secret() != refused.expose_secret() {
+        let Some(cached) = slot.as_ref() else { return true };
+        if cached.token.expose_secret() != refused.expose_secret() {
             return true;
         }
-        let is_old = kept.since.elapsed() >= REPLACED_AFTER || !kept.is_good();
+        let is_old = cached.since.elapsed() >= REPLACED_AFTER || !cached.is_good();
         if is_old {
             *slot = None;
         }
@@ -114,15 +115,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_serves_until_it_ends_or_is_used_up() {
+    async fn a_token_is_reused_until_it_expires_or_is_used_up() {
         let access = |secret: &str| Material::new([("secret_id".to_owned(), secret.into())]);
         let tokens = Tokens::of("a", &access("x"));
         assert_eq!(get(&tokens, issued("one", None, Some(2))).await, "one");
         assert_eq!(get(&Tokens::of("a", &access("x")), issued("two", None, None)).await, "one");
         assert_eq!(get(&tokens, issued("three", Some(Duration::ZERO), None)).await, "three", "it is used up");
-        assert_eq!(get(&tokens, issued("four", None, None)).await, "four", "it has ended");
+        assert_eq!(get(&tokens, issued("four", None, None)).await, "four", "it has expired");
         assert_eq!(get(&Tokens::of("a", &access("y")), issued("other", None, None)).await, "other");
         assert!(!tokens.is_replaceable(&"four".into()).await, "the next one would be refused as well");
-        assert!(tokens.is_replaceable(&"three".into()).await, "somebody has logged in meanwhile");
+        assert!(tokens.is_replaceable(&"three".into()).await, "another caller has logged in since");
     }
 }

@@ -3,8 +3,8 @@
 use aws_sdk_secretsmanager::error::{DisplayErrorContext, ProvideErrorMetadata, SdkError};
 use provider_sdk::{Effect, Fault};
 
-/// Throttling and transient codes, from the services' error pages and the lists in AWS's own clients. Client retries are off
-/// because the cluster counts attempts.
+/// Throttling and transient codes, from the services' error pages and the lists in AWS's own clients. Client retries
+/// are off because the cluster counts attempts.
 const BUSY: &[&str] = &[
     "BandwidthLimitExceeded",
     "ConcurrentModification",
@@ -36,7 +36,7 @@ const BUSY: &[&str] = &[
     "IDPCommunicationError",
     "RequestInProgressException",
     "RequestExpired",
-    // A secret that was made a moment ago does not show everywhere yet.
+    // A secret that was just created is not visible everywhere yet.
     "ResourceNotFoundException",
 ];
 
@@ -65,23 +65,24 @@ pub fn fault<E>(error: &SdkError<E>) -> Fault
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
 {
-    let why = || DisplayErrorContext(error).to_string();
+    let message = || DisplayErrorContext(error).to_string();
     match error {
-        SdkError::ConstructionFailure(_) => Fault::permanent(why()),
-        SdkError::TimeoutError(_) => Fault::lost("AWS gave no answer in time"),
+        SdkError::ConstructionFailure(_) => Fault::permanent(message()),
+        SdkError::TimeoutError(_) => Fault::lost("the request to AWS timed out"),
         SdkError::DispatchFailure(failure) => match failure.as_connector_error() {
             Some(connector) if let Some(fault) = own(connector) => fault.clone(),
-            Some(connector) if connector.is_user() => Fault::permanent(why()),
-            // The connection was lost, no access could be found, or the role's could not be fetched: its endpoint may be away for a moment.
-            Some(connector) if connector.is_other() => unsure(Fault::retryable(why())),
-            Some(_) | None => Fault::lost(why()),
+            Some(connector) if connector.is_user() => Fault::permanent(message()),
+            // The connection was lost, no credentials were found, or a role's credentials could not be fetched. Their
+            // endpoint may be down only briefly.
+            Some(connector) if connector.is_other() => unsure(Fault::retryable(message())),
+            Some(_) | None => Fault::lost(message()),
         },
-        SdkError::ResponseError(_) => unsure(Fault::retryable("AWS gave an answer that cannot be read")),
+        SdkError::ResponseError(_) => unsure(Fault::retryable("failed to parse the response from AWS")),
         SdkError::ServiceError(_) | _ => answered(error),
     }
 }
 
-/// What our own transport has said.
+/// Returns the fault that Revolve's own transport reported, if that caused the error.
 fn own(error: &dyn std::error::Error) -> Option<&Fault> {
     error.source()?.downcast_ref()
 }
@@ -89,9 +90,9 @@ fn own(error: &dyn std::error::Error) -> Option<&Fault> {
 fn answered<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Fault {
     let code = error.code().unwrap_or("unnamed error");
     let message = format!("{code}: {}", error.message().unwrap_or("no message"));
-    let failing = error.raw_response().is_some_and(|response| response.status().is_server_error());
+    let is_server_error = error.raw_response().is_some_and(|response| response.status().is_server_error());
     match code {
-        _ if failing => unsure(Fault::retryable(message)),
+        _ if is_server_error => unsure(Fault::retryable(message)),
         _ if BUSY.contains(&code) => Fault::retryable(message),
         _ if NO_ACCESS.contains(&code) => Fault::wrong_credential(message),
         _ => Fault::rejected(message),

@@ -11,7 +11,7 @@ use aws_sdk_secretsmanager::config::{Credentials, SharedCredentialsProvider};
 use provider_sdk::{
     Fault, Material,
     http::check_url,
-    params::{Form, Param, ParamError, Params},
+    params::{AccessError, Form, Param, ParamError, Params},
 };
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
@@ -37,7 +37,7 @@ pub const ACCESS: &[Param] = &[
 ];
 
 const ACCESS_KEY_ID: &str = "access_key_id";
-/// The secret half of an access key, in an access and in the material of a login.
+/// The name of an access key's secret, both under `access` and in the material of a login.
 pub const SECRET_ACCESS_KEY: &str = "secret_access_key";
 const SESSION_TOKEN: &str = "session_token";
 
@@ -75,8 +75,9 @@ impl Settings {
         self.endpoint_url.as_deref()
     }
 
-    /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client sets
-    /// its own endpoint, because the environment may name one per service. Retries are off: the model counts attempts.
+    /// Uses the given credentials, or else ambient ones: environment, profile, container or instance role. Each client
+    /// sets its own endpoint, because the environment may name one per service. Retries are off: the model counts
+    /// attempts.
     pub async fn sdk_config(&self, access: Option<Access>) -> SdkConfig {
         let region = Region::new(self.region.clone());
         let client = transport::client(self.connect_timeout, self.operation_timeout);
@@ -113,13 +114,10 @@ pub struct Access {
 impl Access {
     /// Reads `{"access_key_id": …, "secret_access_key": …, "session_token": …}`; the last may be left out. Errors never
     /// quote the content.
-    pub fn parse(json: &SecretString) -> Result<Self, Fault> {
-        // The parser's own message could repeat a part of the content.
-        serde_json::from_str(json.expose_secret()).map_err(|_| {
-            Fault::permanent(
-                "the access of the store is not JSON with `access_key_id`, `secret_access_key` and, if there is \
-                 one, `session_token`",
-            )
+    pub fn parse(json: &SecretString) -> Result<Self, AccessError> {
+        // The parser's error could quote a secret.
+        serde_json::from_str(json.expose_secret()).map_err(|_| AccessError::NotJson {
+            expected: "JSON with `access_key_id`, `secret_access_key` and, optionally, `session_token`",
         })
     }
 
@@ -169,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn a_region_is_required_and_access_keys_are_no_parameters() {
+    fn a_region_is_required_and_access_keys_are_rejected_as_parameters() {
         assert_eq!(parse(&[]).unwrap_err(), ParamError::Missing("region"));
         let key = parse(&[("region", "eu-west-1"), ("secret_access_key", "x")]).unwrap_err();
         assert_eq!(key, ParamError::Secret("secret_access_key".into()));
     }
 
     #[test]
-    fn access_is_read_whole_or_refused_without_being_shown() {
+    fn invalid_access_is_rejected_without_being_quoted() {
         let good = r#"{"access_key_id":"AKIA","secret_access_key":"hunter2"}"#;
         let access = Access::parse(&SecretString::from(good)).unwrap();
         assert!(!format!("{access:?}").contains("hunter2"));
@@ -189,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_access_of_a_target_is_whole_or_refused_by_name() {
+    fn incomplete_access_is_rejected_with_the_missing_name() {
         let given =
             |names: &[&str]| Material::new(names.iter().map(|name| ((*name).to_owned(), "hunter2".into())));
         assert!(Access::from_material(&given(&[])).unwrap().is_none());

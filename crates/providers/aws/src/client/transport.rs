@@ -1,4 +1,4 @@
-//! Carries the requests of AWS's clients over [`Http`], so that the node's proxy and authorities apply to them.
+//! Sends the requests of the AWS SDK through [`Http`], so that the node's proxy and CAs apply to them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,13 +19,13 @@ struct Transport {
     within: Duration,
 }
 
-/// `None` if the node has no such settings: AWS's own client serves then.
+/// Returns `None` if the node has neither a proxy nor a CA file. The SDK then uses its default client.
 pub(super) fn client(connect_timeout: Duration, operation_timeout: Duration) -> Option<SharedHttpClient> {
     let outbound = Outbound::installed();
     if outbound.proxy.is_none() && outbound.ca_file.is_none() {
         return None;
     }
-    // AWS's own client follows the environment too.
+    // The SDK's default client also honours the proxy environment variables.
     let proxy = outbound.proxy.clone().unwrap_or_else(|| Arc::new(Proxy::from_environment()));
     let http = Http::new(None, connect_timeout).map(|http| http.through(proxy));
     Some(http_client_fn(move |settings, _| {
@@ -37,9 +37,9 @@ pub(super) fn client(connect_timeout: Duration, operation_timeout: Duration) -> 
 
 impl HttpConnector for Transport {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let (http, within) = (self.http.clone(), self.within);
+        let (http, time_limit) = (self.http.clone(), self.within);
         HttpConnectorFuture::new(async move {
-            exchange(http, request, within).await.map_err(|fault| ConnectorError::io(fault.into()))
+            exchange(http, request, time_limit).await.map_err(|fault| ConnectorError::io(fault.into()))
         })
     }
 }
@@ -47,21 +47,21 @@ impl HttpConnector for Transport {
 async fn exchange(
     http: Result<Http, Fault>,
     request: HttpRequest,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<HttpResponse, Fault> {
-    let (http, unmade) = (http?, || Fault::permanent("the request to AWS cannot be made"));
-    let mut sent = http.request(request.method().parse().map_err(|_| unmade())?, request.uri());
+    let (http, invalid_request) = (http?, || Fault::permanent("failed to build the request to AWS"));
+    let mut sent = http.request(request.method().parse().map_err(|_| invalid_request())?, request.uri());
     for (name, value) in request.headers().iter_bytes() {
         sent = sent.header(name, value);
     }
-    let body = request.body().bytes().ok_or_else(unmade)?.to_vec();
-    let answer = http.exchange(sent.body(body).timeout(within)).await?;
-    let unread = |_| Fault::lost("AWS gave an answer that cannot be read");
-    let status = answer.status.as_u16().try_into().map_err(unread)?;
-    let mut response = HttpResponse::new(status, answer.body.to_vec().into());
-    for (name, value) in &answer.headers {
+    let body = request.body().bytes().ok_or_else(invalid_request)?.to_vec();
+    let received = http.exchange(sent.body(body).timeout(time_limit)).await?;
+    let invalid_response = |_| Fault::lost("failed to parse the response from AWS");
+    let status = received.status.as_u16().try_into().map_err(invalid_response)?;
+    let mut response = HttpResponse::new(status, received.body.to_vec().into());
+    for (name, value) in &received.headers {
         let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
-        response.headers_mut().try_append(name.to_string(), value).map_err(unread)?;
+        response.headers_mut().try_append(name.to_string(), value).map_err(invalid_response)?;
     }
     Ok(response)
 }

@@ -1,5 +1,5 @@
-//! Temporary IAM users for break-glass: group members who sign in at the console with a generated password. AWS cannot test
-//! such a password, so Revolve relies on what IAM reports.
+//! Temporary IAM users for break-glass: group members who sign in at the console with a generated password. AWS has no
+//! API to test such a password, so Revolve relies on what IAM reports.
 
 use aws_sdk_iam::{
     Client,
@@ -12,11 +12,11 @@ use serde_json::json;
 use super::{MISSING, Users};
 use crate::client;
 
-/// IAM's answer that something of this name exists.
+/// IAM's error code for a name that already exists.
 const EXISTS: &str = "EntityAlreadyExists";
-/// IAM's answer that a user cannot be deleted while it has keys, policies or the like.
+/// IAM's error code for a user that cannot be deleted because it still has keys, policies or other attachments.
 const CONFLICT: &str = "DeleteConflict";
-/// The policy by which a user ends at AWS itself.
+/// The name of the inline policy through which AWS itself expires a user.
 const END: &str = "revolve-end";
 
 pub(super) fn is_lent(login: &Login) -> bool {
@@ -26,15 +26,15 @@ pub(super) fn is_lent(login: &Login) -> bool {
 impl Users {
     /// Checks the break-glass groups.
     pub(super) async fn check_groups(&self, groups: &[String]) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut found = Vec::new();
+        let mut issues = Vec::new();
         for group in groups {
-            let asked = self.client().await.get_group().group_name(group).max_items(1).send().await;
-            if done(asked.map(drop))?.is_none() {
-                let make = format!("aws iam create-group --group-name {group}");
-                found.push(PreflightIssue::missing(format!("there is no IAM group `{group}`"), make));
+            let result = self.client().await.get_group().group_name(group).max_items(1).send().await;
+            if done(result.map(drop))?.is_none() {
+                let fix = format!("aws iam create-group --group-name {group}");
+                issues.push(PreflightIssue::missing(format!("there is no IAM group `{group}`"), fix));
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 
     /// Creates or updates the user. Sets its expiry before anything else.
@@ -60,15 +60,15 @@ impl Users {
     }
 
     pub(super) async fn has_password(&self, login: &Login) -> Probe {
-        let asked = self.client().await.get_login_profile().user_name(&login.principal).send().await;
-        match done(asked.map(drop)) {
+        let result = self.client().await.get_login_profile().user_name(&login.principal).send().await;
+        match done(result.map(drop)) {
             Ok(Some(())) => Probe::Live,
-            Ok(None) => Probe::Refused("IAM has no password of this user".into()),
+            Ok(None) => Probe::Refused("IAM has no password for this user".into()),
             Err(fault) => Probe::Unknown(fault),
         }
     }
 
-    /// Forbids the user everything, also in sessions that are open, and takes its password and keys.
+    /// Denies the user all actions, also in open sessions, and deletes its password and keys.
     pub(super) async fn close(&self, user: &str) -> Result<String, Fault> {
         let (client, name) = (self.client().await, checked(user)?);
         if end(client, name, None).await?.is_none() {
@@ -81,7 +81,7 @@ impl Users {
         Ok(format!("`{user}` has no password, and is forbidden everything"))
     }
 
-    /// Removes the user with what it was given and what it has made for itself.
+    /// Removes the user, along with everything that was attached to it or that it created for itself.
     pub(super) async fn remove_lent(&self, user: &str) -> Result<String, Fault> {
         self.close(user).await?;
         let (client, name) = (self.client().await, checked(user)?);
@@ -102,7 +102,7 @@ impl Users {
             done(off.map(drop))?;
             done(client.delete_virtual_mfa_device().serial_number(serial).send().await.map(drop))?;
         }
-        // Looked for only on a conflict, so that the usual removal needs no rights to them.
+        // Look for other credentials only after a conflict, so that a normal removal needs no permissions for them.
         if !delete_user(client, name).await? {
             end(client, name, None).await?;
             delete_other_credentials(client, name).await?;
@@ -119,7 +119,7 @@ impl Users {
 
 /// Deletes a user with its inline policies. Returns false if IAM refuses because the user still has something else.
 async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
-    // The one that forbids everything goes last.
+    // Delete the deny-all policy last.
     let policies = done(client.list_user_policies().user_name(user).send().await)?;
     let mut policies = policies.map(|found| found.policy_names).unwrap_or_default();
     policies.sort_by_key(|policy| policy == END);
@@ -132,7 +132,7 @@ async fn delete_user(client: &Client, user: &str) -> Result<bool, Fault> {
     }
 }
 
-/// Deletes the SSH keys, signing certificates and service-specific credentials that a user has made for itself.
+/// Deletes the SSH keys, signing certificates and service-specific credentials that a user has created for itself.
 async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fault> {
     let keys = done(client.list_ssh_public_keys().user_name(user).send().await)?;
     for key in keys.and_then(|found| found.ssh_public_keys).unwrap_or_default() {
@@ -154,11 +154,11 @@ async fn delete_other_credentials(client: &Client, user: &str) -> Result<(), Fau
     Ok(())
 }
 
-/// Forbids a user everything from `at` on, or from now on; nothing if there is no such user.
+/// Denies a user all actions from `at` on, or immediately if that is `None`. Returns `None` if the user does not exist.
 async fn end(client: &Client, user: &str, at: Option<Time>) -> Result<Option<()>, Fault> {
     let mut statement = json!({ "Effect": "Deny", "Action": "*", "Resource": "*" });
     if let Some(at) = at {
-        // To the second, as IAM writes instants.
+        // IAM writes timestamps in whole seconds.
         let at = Time(at.0 / 1_000 * 1_000).to_string().replace(".000Z", "Z");
         statement["Condition"] = json!({ "DateGreaterThan": { "aws:CurrentTime": at } });
     }
@@ -167,24 +167,24 @@ async fn end(client: &Client, user: &str, at: Option<Time>) -> Result<Option<()>
     done(put.send().await.map(drop))
 }
 
-/// What came of a call; nothing where IAM does not know what it is about.
-fn done<T, E>(answer: Result<T, SdkError<E>>) -> Result<Option<T>, Fault>
+/// Converts the result of a call, mapping `NoSuchEntity` to `None`.
+fn done<T, E>(result: Result<T, SdkError<E>>) -> Result<Option<T>, Fault>
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
 {
-    match answer {
+    match result {
         Ok(found) => Ok(Some(found)),
         Err(error) if client::is(&error, MISSING) => Ok(None),
         Err(error) => Err(client::fault(&error)),
     }
 }
 
-/// Whether something was made; it may exist already.
-fn made<E>(answer: Result<(), SdkError<E>>) -> Result<bool, Fault>
+/// Converts the result of a create call. Returns false if the entity already existed.
+fn made<E>(result: Result<(), SdkError<E>>) -> Result<bool, Fault>
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
 {
-    match answer {
+    match result {
         Ok(()) => Ok(true),
         Err(error) if client::is(&error, EXISTS) => Ok(false),
         Err(error) => Err(client::fault(&error)),

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{MISSING, Users};
 use crate::client;
 
-/// How often to ask for a report, which takes AWS some seconds, or for its next page.
+/// Maximum number of requests for a report, including further pages. AWS takes several seconds to generate one.
 const LOOKS: u32 = 16;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
 const SERVICES_PER_PAGE: i32 = 1_000;
@@ -27,13 +27,13 @@ impl Users {
         let Some((user, _)) = self.last_use(principal).await? else { return Ok(BTreeSet::new()) };
         match self.report(&user).await {
             Ok(services) => Ok(services.iter().map(right).collect()),
-            // The report is optional, and `called_services` says what it needs.
+            // The report is optional, and `called_services` names the missing permissions.
             Err(fault) if fault.class == FailureClass::WrongCredential => Ok(BTreeSet::new()),
             Err(fault) => Err(fault),
         }
     }
 
-    /// Each service counts once. The report is of the user, and so of all its keys.
+    /// Counts each service once. The report covers the user, and therefore all of its keys.
     pub(super) async fn called_services(&self, principal: &str) -> Result<Usage, Fault> {
         let Some((user, last)) = self.last_use(principal).await? else {
             return Ok(Usage::unmeasured(format!(
@@ -63,7 +63,7 @@ impl Users {
         })
     }
 
-    /// The user of a login, and the service that its key called last; nothing if the key is gone.
+    /// Returns the user of a login and the service that its key called last, or `None` if the key no longer exists.
     async fn last_use(&self, principal: &str) -> Result<Option<(String, Option<Right>)>, Fault> {
         if principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(Some((principal.to_owned(), None)));
@@ -81,13 +81,13 @@ impl Users {
     async fn report(&self, user: &str) -> Result<Vec<ServiceLastAccessed>, Fault> {
         let client = self.client().await;
         let found = client.get_user().user_name(user).send().await.map_err(|error| client::fault(&error))?;
-        let asked = client.generate_service_last_accessed_details().set_arn(found.user.map(|it| it.arn));
-        let job = asked.send().await.map_err(|error| client::fault(&error))?.job_id;
+        let request = client.generate_service_last_accessed_details().set_arn(found.user.map(|it| it.arn));
+        let job = request.send().await.map_err(|error| client::fault(&error))?.job_id;
         let (mut services, mut marker) = (Vec::new(), None);
         for _ in 0..LOOKS {
-            let asked = client.get_service_last_accessed_details().set_job_id(job.clone());
-            let asked = asked.max_items(SERVICES_PER_PAGE).set_marker(marker.clone());
-            let page = asked.send().await.map_err(|error| client::fault(&error))?;
+            let request = client.get_service_last_accessed_details().set_job_id(job.clone());
+            let request = request.max_items(SERVICES_PER_PAGE).set_marker(marker.clone());
+            let page = request.send().await.map_err(|error| client::fault(&error))?;
             if page.job_status == JobStatusType::InProgress {
                 sleep(BETWEEN_LOOKS).await;
                 continue;
@@ -141,23 +141,22 @@ mod tests {
     async fn the_report_is_awaited_and_read_to_its_last_page() {
         let [s3, ec2] = ["s3", "ec2"].map(|service| Right::new(Action::Other, service));
         let running = (REPORT, "<JobStatus>IN_PROGRESS</JobStatus>");
-        let iam =
-            answering(vec![USER, JOB, running, PAGES[0], PAGES[1], USER, JOB, PAGES[0], PAGES[1]]).await;
+        let iam = mock_iam(vec![USER, JOB, running, PAGES[0], PAGES[1], USER, JOB, PAGES[0], PAGES[1]]).await;
         let usage = iam.inspector().access_stats("revolve_bg_1").await.unwrap();
         assert_eq!((usage.coverage, usage.used), (Coverage::Partial, vec![(s3.clone(), 1)]));
         assert_eq!(iam.inspector().granted_rights("revolve_bg_1").await.unwrap(), [s3, ec2].into());
     }
 
-    /// A provider whose IAM expects these operations in turn, and has a result for each.
-    async fn answering(results: Vec<(&'static str, &'static str)>) -> Box<dyn Provider> {
+    /// Returns a provider whose mock IAM server expects these operations in order, and returns the given results.
+    async fn mock_iam(results: Vec<(&'static str, &'static str)>) -> Box<dyn Provider> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
             for (name, result) in results {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let mut heard = Vec::new();
-                while !String::from_utf8_lossy(&heard).contains(&format!("Action={name}&")) {
-                    assert_ne!(stream.read_buf(&mut heard).await.unwrap(), 0, "`{name}` was not asked");
+                let mut request = Vec::new();
+                while !String::from_utf8_lossy(&request).contains(&format!("Action={name}&")) {
+                    assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0, "`{name}` was not called");
                 }
                 let body = format!("<{name}Response><{name}Result>{result}</{name}Result></{name}Response>");
                 let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}", body.len());

@@ -1,5 +1,5 @@
-//! Access keys of IAM users, which AWS makes: at most two for each user. The id of a key is the user name of its login, and
-//! STS says whether a key is accepted.
+//! Rotates the access keys of IAM users. AWS creates the keys, at most two per user. A key's id is the principal of its
+//! login, and STS is used to test whether a key is accepted.
 
 mod console_users;
 mod last_access;
@@ -23,7 +23,7 @@ use provider_sdk::{
     TemporaryUser, TemporaryUsers, Verification,
     params::{Description, ParamError, Params},
     provider,
-    target::{TargetKind, refused},
+    target::{AccountNameError, StrategyError, TargetKind, refused},
 };
 use tokio::sync::OnceCell;
 
@@ -40,15 +40,15 @@ static DESCRIPTION: Description = Description {
     is_open: false,
 };
 
-/// Most access keys of one user.
+/// Maximum number of access keys per user.
 const KEYS: usize = 2;
-/// IAM's answer that there is no such user or key.
+/// IAM's error code for a user or key that does not exist.
 const MISSING: &str = "NoSuchEntity";
-/// Of several uses within this time, AWS tells the first alone (IAM User Guide, credential reports).
+/// AWS only records the first use of a key within this interval (IAM User Guide, credential reports).
 const UNTOLD_FOR: Span = Span::minutes(15);
-/// STS's answers to a key that it does not accept.
+/// STS error codes for a key that is not accepted.
 const DEAD: [&str; 2] = ["InvalidClientTokenId", "SignatureDoesNotMatch"];
-/// How STS begins the second of them when the clocks differ, which says nothing of the key.
+/// Message prefixes of a `SignatureDoesNotMatch` that is caused by clock skew and says nothing about the key.
 const WRONG_TIME: [&str; 2] = ["Signature expired", "Signature not yet current"];
 
 pub struct AwsIam;
@@ -63,21 +63,22 @@ impl TargetKind for AwsIam {
         match target.break_glass_roles.iter().find(|group| !is_name(group)) {
             None => Ok(()),
             Some(group) => {
-                let reason =
-                    format!("`{group}` cannot be an IAM group: letters, digits and _+=,.@- are allowed");
-                Err(ParamError::invalid("breakGlassRoles", reason))
+                let error = AccountNameError::invalid(group, "an IAM group", NAME_RULE);
+                Err(ParamError::invalid("breakGlassRoles", error))
             }
         }
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         let Strategy::Overlapping { username } = strategy else {
-            return Err("an IAM user has two access keys at a time: use overlapping".into());
+            return Err(StrategyError::NeedsOverlapping {
+                reason: "an IAM user has two access keys at a time",
+            });
         };
         if is_name(username) {
             return Ok(());
         }
-        Err(format!("`{username}` cannot be an IAM user: letters, digits and _+=,.@- are allowed"))
+        Err(AccountNameError::invalid(username, "an IAM user", NAME_RULE).into())
     }
 
     fn capabilities(&self, _: &Target) -> Capabilities {
@@ -105,6 +106,8 @@ impl TargetKind for AwsIam {
     }
 }
 
+const NAME_RULE: &str = "letters, digits and _+=,.@- are allowed";
+
 fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c))
 }
@@ -116,7 +119,7 @@ fn settings(target: &Target) -> Result<Settings, ParamError> {
 struct Users {
     settings: Settings,
     access: Option<Access>,
-    /// Made when it is first needed: for a role, its credentials are fetched then.
+    /// Created on first use, because that fetches the credentials of a role.
     client: OnceCell<Client>,
 }
 
@@ -132,7 +135,7 @@ impl Users {
         self.client.get_or_init(connect).await
     }
 
-    /// Asks STS whose access it is, which needs no rights.
+    /// Tests credentials with STS `GetCallerIdentity`, which needs no permissions.
     async fn identity(&self, access: Option<Access>) -> Result<(), SdkError<GetCallerIdentityError>> {
         let mut builder = sts_config::Builder::from(&self.settings.sdk_config(access).await);
         if let Some(url) = self.settings.endpoint_url() {
@@ -141,12 +144,12 @@ impl Users {
         StsClient::from_conf(builder.build()).get_caller_identity().send().await.map(drop)
     }
 
-    /// The ids of a user's keys, disabled ones included; nothing if there is no such user.
+    /// Lists the ids of a user's keys, including disabled ones. Returns `None` if the user does not exist.
     async fn keys(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
         let (mut ids, mut marker) = (Vec::new(), None);
         loop {
-            let asked = self.client().await.list_access_keys().user_name(user).set_marker(marker);
-            let page = match asked.send().await {
+            let request = self.client().await.list_access_keys().user_name(user).set_marker(marker);
+            let page = match request.send().await {
                 Ok(page) => page,
                 Err(error) if client::is(&error, MISSING) => return Ok(None),
                 Err(error) => return Err(client::fault(&error)),
@@ -159,15 +162,15 @@ impl Users {
         }
     }
 
-    /// Whose key it is; nothing where it is gone.
+    /// Returns the user that owns the key, or `None` if the key no longer exists.
     async fn owner(&self, login: &Login) -> Result<Option<String>, Fault> {
-        let asked = self.client().await.get_access_key_last_used().access_key_id(&login.principal);
-        let error = match asked.send().await {
+        let request = self.client().await.get_access_key_last_used().access_key_id(&login.principal);
+        let error = match request.send().await {
             Ok(found) => return Ok(found.user_name),
             Err(error) if client::is(&error, MISSING) => return Ok(None),
             Err(error) => error,
         };
-        // IAM may refuse to speak of a key that it does not know any more.
+        // IAM may deny a request about a key that no longer exists.
         let is_dead = !login.material.is_empty() && matches!(self.probe(login).await, Probe::Refused(_));
         if is_dead { Ok(None) } else { Err(client::fault(&error)) }
     }
@@ -175,27 +178,27 @@ impl Users {
 
 #[async_trait]
 impl Provider for Users {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut found = Vec::new();
-        let users = wanted.strategy.map(Strategy::usernames).unwrap_or_default();
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = Vec::new();
+        let users = requirements.strategy.map(Strategy::usernames).unwrap_or_default();
         if users.is_empty() {
             self.identity(self.access.clone()).await.map_err(|error| client::fault(&error))?;
         }
         for user in users {
             match self.keys(user).await? {
-                None => found.push(PreflightIssue::missing(
+                None => issues.push(PreflightIssue::missing(
                     format!("there is no IAM user `{user}`"),
                     format!("aws iam create-user --user-name {user}"),
                 )),
-                Some(keys) if keys.len() >= KEYS => found.push(PreflightIssue::notice(format!(
-                    "`{user}` has {KEYS} access keys, the most there can be: `{}`; a rotation needs a free place",
+                Some(keys) if keys.len() >= KEYS => issues.push(PreflightIssue::notice(format!(
+                    "`{user}` has {KEYS} access keys, the maximum: `{}`; a rotation needs a free slot",
                     keys.join("`, `")
                 ))),
                 Some(_) => {}
             }
         }
-        found.extend(self.check_groups(wanted.break_glass_roles).await?);
-        Ok(found)
+        issues.extend(self.check_groups(requirements.break_glass_roles).await?);
+        Ok(issues)
     }
 
     async fn probe(&self, login: &Login) -> Probe {
@@ -203,11 +206,11 @@ impl Provider for Users {
             return self.has_password(login).await;
         }
         let key = Access::new(&login.principal, login.material.get(SECRET_ACCESS_KEY));
-        let asked = self.identity(Some(key)).await;
-        let Err(error) = asked else { return Probe::Live };
+        let result = self.identity(Some(key)).await;
+        let Err(error) = result else { return Probe::Live };
         let fault = client::fault(&error);
-        let said = error.as_service_error().and_then(|error| error.meta().message()).unwrap_or_default();
-        if WRONG_TIME.iter().any(|words| said.starts_with(words)) {
+        let message = error.as_service_error().and_then(|error| error.meta().message()).unwrap_or_default();
+        if WRONG_TIME.iter().any(|prefix| message.starts_with(prefix)) {
             return Probe::Unknown(fault.retried().advised("check the clock of this node"));
         }
         if DEAD.iter().any(|code| client::is(&error, code)) {
@@ -216,10 +219,10 @@ impl Provider for Users {
         Probe::Unknown(fault)
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let login = installing.login;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = request.login;
         let id = &login.principal;
-        Err(Fault::permanent(format!("AWS makes access keys itself: `{id}` cannot be brought back")))
+        Err(Fault::permanent(format!("only AWS can create access keys: `{id}` cannot be restored")))
     }
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
@@ -227,9 +230,9 @@ impl Provider for Users {
             return provider::verify(self, login).await.map(Verification::from);
         }
         match self.has_password(login).await {
-            Probe::Refused(why) => Err(Fault::retryable(why)),
+            Probe::Refused(reason) => Err(Fault::retryable(reason)),
             Probe::Unknown(fault) => Err(fault),
-            Probe::Unasked(why) => Err(Fault::permanent(why)),
+            Probe::Unasked(reason) => Err(Fault::permanent(reason)),
             Probe::Live | Probe::Admitted(_) => {
                 let note =
                     format!("IAM has the password of `{}`; AWS lets no program try it", login.principal);
@@ -238,13 +241,13 @@ impl Provider for Users {
         }
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        if console_users::is_lent(ending.login) {
-            return self.close(&ending.login.principal).await;
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        if console_users::is_lent(request.login) {
+            return self.close(&request.login.principal).await;
         }
-        let id = &ending.login.principal;
+        let id = &request.login.principal;
         let gone = || format!("the access key `{id}` was gone already");
-        let Some(owner) = self.owner(ending.login).await? else { return Ok(gone()) };
+        let Some(owner) = self.owner(request.login).await? else { return Ok(gone()) };
         let deleted =
             self.client().await.delete_access_key().user_name(&owner).access_key_id(id).send().await;
         match deleted {
@@ -254,7 +257,7 @@ impl Provider for Users {
         }
     }
 
-    /// Each request is signed and judged by itself.
+    /// There are no sessions to close: AWS authenticates each request separately.
     async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         Ok(ClosedSessions::default())
     }
@@ -275,9 +278,9 @@ impl Provider for Users {
 #[async_trait]
 impl KeyIssuer for Users {
     async fn issue_key(&self, account: &str, _: &str) -> Result<Login, Fault> {
-        let made = self.client().await.create_access_key().user_name(account).send().await;
-        let key = made.map_err(|error| client::fault(&error))?.access_key;
-        let key = key.ok_or_else(|| Fault::lost("AWS answered without the key it made"))?;
+        let created = self.client().await.create_access_key().user_name(account).send().await;
+        let key = created.map_err(|error| client::fault(&error))?.access_key;
+        let key = key.ok_or_else(|| Fault::lost("the response from AWS does not contain the new key"))?;
         let secret = (SECRET_ACCESS_KEY.to_owned(), key.secret_access_key.into());
         Ok(Login::new(key.access_key_id, Material::new([secret])))
     }
@@ -318,9 +321,9 @@ impl Inspector for Users {
         if console_users::is_lent(login) {
             return Ok(LoginActivity::Unsupported);
         }
-        let asked =
+        let result =
             self.client().await.get_access_key_last_used().access_key_id(&login.principal).send().await;
-        let used = match asked {
+        let used = match result {
             Ok(found) => found.access_key_last_used,
             Err(error) if client::is(&error, MISSING) => None,
             Err(error) => return Err(client::fault(&error)),
@@ -367,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_when_it_is_declared() {
+    fn invalid_declarations_are_rejected() {
         let good = [("region", "eu-west-1")];
         assert_eq!(AwsIam.check(&target(&good, &[])), Ok(()));
         assert_eq!(AwsIam.check(&target(&good, &["dba"])), Ok(()));
@@ -388,8 +391,8 @@ mod tests {
         assert_ne!(server(&[("region", "eu-west-1")]), server(&moved));
     }
 
-    /// What comes of a request that is answered so, or not at all.
-    async fn answered<T>(answer: Option<&str>, ask: impl AsyncFnOnce(Box<dyn Provider>) -> T) -> T {
+    /// Runs `call` against a server that responds with 403 and `body`, or closes the connection if that is `None`.
+    async fn with_response<T>(body: Option<&str>, call: impl AsyncFnOnce(Box<dyn Provider>) -> T) -> T {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let target = target(&[("region", "eu-west-1"), ("endpoint_url", &url)], &[]);
@@ -398,33 +401,34 @@ mod tests {
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             let _ = stream.read(&mut [0; 4_096]).await.unwrap();
-            if let Some(answer) = answer {
+            if let Some(body) = body {
                 let head = "HTTP/1.1 403 X\r\nConnection: close\r\n\r\n";
-                stream.write_all(format!("{head}{answer}").as_bytes()).await.unwrap();
+                stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
             }
         };
-        tokio::join!(ask(provider), serve).0
+        tokio::join!(call(provider), serve).0
     }
 
     #[tokio::test]
-    async fn a_wrong_clock_is_not_the_end_of_a_key() {
+    async fn clock_skew_is_not_reported_as_a_refused_key() {
         let key = Login::new("AKIA", Material::new([(SECRET_ACCESS_KEY.to_owned(), "s".into())]));
         for (message, is_refused) in [
             ("The request signature we calculated does not match the signature you provided.", true),
             ("Signature expired: 20261220T120000Z is now earlier than 20261220T130000Z", false),
             ("Signature not yet current: 20261220T140000Z is still later than 20261220T130000Z", false),
         ] {
-            let answer = format!(
+            let body = format!(
                 "<ErrorResponse><Error><Code>SignatureDoesNotMatch</Code><Message>{message}</Message></Error></ErrorResponse>"
             );
-            let probe = answered(Some(&answer), async |iam| iam.probe(&key).await).await;
+            let probe = with_response(Some(&body), async |iam| iam.probe(&key).await).await;
             assert_eq!(matches!(probe, Probe::Refused(_)), is_refused, "{probe:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_key_may_have_been_made_when_the_answer_is_lost() {
-        let fault = answered(None, async |iam| iam.issuer().issue_key("deploy", "").await).await.unwrap_err();
+    async fn a_lost_response_to_key_creation_has_an_unknown_effect() {
+        let fault =
+            with_response(None, async |iam| iam.issuer().issue_key("deploy", "").await).await.unwrap_err();
         assert_eq!((fault.class, fault.effect), (FailureClass::Retryable, Effect::Unknown), "{fault}");
     }
 }

@@ -20,7 +20,7 @@ fn target(params: &[(&str, &str)]) -> Target {
     }
 }
 
-/// A folder with these programs, each a script of the shell.
+/// Creates a directory with these programs as shell scripts.
 fn programs(scripts: &[(&str, &str)]) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     fs::create_dir(folder.path().join("erp")).unwrap();
@@ -44,7 +44,7 @@ fn login() -> Login {
 }
 
 #[tokio::test]
-async fn a_program_is_told_by_its_input_alone_and_answers_in_json() {
+async fn a_program_gets_secrets_only_on_stdin_and_prints_json() {
     let script = r#"in=$(cat)
         case "$*$(env)" in *hunter2*|*the-access*) exit 9;; esac
         case "$in" in
@@ -61,7 +61,7 @@ async fn a_program_is_told_by_its_input_alone_and_answers_in_json() {
 }
 
 #[tokio::test]
-async fn the_folder_may_be_given_from_where_the_node_was_started() {
+async fn exec_folder_may_be_a_relative_path() {
     let folder = programs(&[("probe", "cat >/dev/null; echo '{\"answer\":\"live\"}'")]);
     let up = "../".repeat(std::env::current_dir().unwrap().components().count());
     let relative = Path::new(&up).join(folder.path().strip_prefix("/").unwrap());
@@ -73,21 +73,21 @@ async fn a_failure_has_its_class_and_shows_no_secret() {
     let failed = r#"cat >/dev/null; echo '{"failed":"no such user, not even with hunter2","class":"rejected-by-target"}'"#;
     let folder = programs(&[("install", failed), ("retire", "cat >&2; exit 3"), ("sever", "echo nonsense")]);
     let (provider, login) = (connect(folder.path(), &[]), login());
-    let ending = RetireRequest { login: &login, survivor: None };
+    let request = RetireRequest { login: &login, survivor: None };
     let fault = provider.install(&InstallRequest::first(&login)).await.unwrap_err();
     assert_eq!(fault, Fault::rejected("no such user, not even with …"));
-    let fault = provider.retire(&ending).await.unwrap_err();
+    let fault = provider.retire(&request).await.unwrap_err();
     assert!(
         fault.message.starts_with("`retire` failed with exit status: 3: {")
             && !fault.message.contains("hunter2"),
         "{fault}"
     );
     assert_eq!((fault.class, fault.effect), (FailureClass::Retryable, provider_sdk::Effect::Unknown));
-    assert!(provider.sever(&ending).await.unwrap_err().message.contains("JSON"));
+    assert!(provider.sever(&request).await.unwrap_err().message.contains("JSON"));
 }
 
 #[tokio::test]
-async fn what_is_answered_repeats_no_secret_and_what_is_missing_is_found_before() {
+async fn output_is_redacted_and_preflight_finds_missing_programs() {
     let probe = r#"echo '{"answer":"refused","why":"not hunter2 with the-access"}'"#;
     let issue = r#"echo "made s3cret" >&2; exit 1"#;
     let folder = programs(&[("probe", probe), ("issue", issue)]);
@@ -101,7 +101,7 @@ async fn what_is_answered_repeats_no_secret_and_what_is_missing_is_found_before(
 }
 
 #[tokio::test]
-async fn one_that_hangs_or_never_stops_talking_is_ended_with_all_that_it_started() {
+async fn a_program_that_hangs_or_prints_forever_is_killed_with_its_children() {
     let mark = tempfile::tempdir().unwrap();
     let started = mark.path().join("started");
     let hang = format!("(sleep 600 & echo $! >{}; wait)", started.display());
@@ -117,7 +117,7 @@ async fn one_that_hangs_or_never_stops_talking_is_ended_with_all_that_it_started
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(!is_there(), "what it started has ended as well");
+    assert!(!is_there(), "its child was killed too");
     let talking =
         tokio::time::timeout(Duration::from_secs(2), provider.install(&InstallRequest::first(&login())))
             .await;
@@ -137,12 +137,12 @@ async fn a_program_that_others_could_change_is_not_run() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_when_it_is_declared() {
+fn invalid_declarations_are_rejected() {
     for bad in [[("programs", "../bin")], [("value", "found")], [("overlap", "two")], [("api_token", "x")]] {
         assert!(Exec.check(&target(&bad)).is_err(), "{bad:?}");
     }
-    let lends = Target { break_glass_roles: vec!["dba".into()], ..target(&[("value", "issued")]) };
-    assert!(Exec.check(&lends).is_err());
+    let with_roles = Target { break_glass_roles: vec!["dba".into()], ..target(&[("value", "issued")]) };
+    assert!(Exec.check(&with_roles).is_err());
     assert!(
         Exec.connect(&target(&[]), Material::default(), &NodeSettings::default()).is_err(),
         "no folder is named"

@@ -1,4 +1,4 @@
-//! The limits here are the services' own, not the constants that are tested.
+//! Tests messages against the services' own limits, rather than against this crate's constants.
 
 use model::time::Time;
 use provider_sdk::notify::{
@@ -12,7 +12,7 @@ use super::*;
 use crate::{pagerduty, slack, smtp, teams, webhook};
 
 const LINK: &str = "https://revolve.example:7800/ui/findings";
-/// What grows when it is escaped or encoded.
+/// Includes characters that grow when they are escaped or encoded.
 const LETTERS: [char; 12] = ['a', ' ', '&', '<', '>', '"', '\\', '\u{1}', '\n', 'ä', '語', '🔑'];
 
 #[test]
@@ -23,7 +23,7 @@ fn a_text_is_cut_between_characters_and_escapes() {
 }
 
 #[test]
-fn slack_takes_every_message() {
+fn every_message_is_within_the_limits_of_slack() {
     for (seed, message) in messages() {
         let body = slack::body(&message);
         let blocks = body["blocks"].as_array().unwrap();
@@ -42,7 +42,7 @@ fn slack_takes_every_message() {
 }
 
 #[test]
-fn teams_takes_every_message() {
+fn every_message_is_within_the_limits_of_teams() {
     for (seed, message) in messages() {
         let body = teams::body(&message);
         assert!(body.to_string().encode_utf16().count() * 2 <= 28_000, "seed {seed}");
@@ -52,11 +52,11 @@ fn teams_takes_every_message() {
 }
 
 #[test]
-fn pagerduty_takes_every_event() {
+fn every_event_is_within_the_limits_of_pagerduty() {
     for (seed, message) in messages() {
         let events = pagerduty::events(&message, "error");
         let keys: std::collections::BTreeSet<_> = events.iter().map(|it| it["dedup_key"].as_str()).collect();
-        assert_eq!(keys.len(), message.notes.len(), "seed {seed}: keys that are cut stay apart");
+        assert_eq!(keys.len(), message.notes.len(), "seed {seed}: shortened keys stay distinct");
         for event in &events {
             assert!(event["dedup_key"].as_str().unwrap().len() <= 255, "seed {seed}");
             assert!(event["payload"]["summary"].as_str().unwrap().len() <= 1_024, "seed {seed}");
@@ -77,7 +77,7 @@ fn a_mail_is_short_and_has_no_long_line() {
 }
 
 #[test]
-fn a_webhook_gets_as_many_as_a_usual_server_takes() {
+fn a_webhook_body_stays_within_100_kib() {
     for (seed, mut message) in messages() {
         let taken = webhook::Webhook.takes(&message);
         message.notes.truncate(taken);
@@ -116,7 +116,7 @@ fn messages() -> impl Iterator<Item = (u64, Message)> {
     })
 }
 
-/// Mixed, or one letter throughout.
+/// Generates a text of mixed characters, or of one repeated character.
 fn text(random: &mut StdRng) -> String {
     let first = random.random_range(0..LETTERS.len());
     let letters = if random.random() { &LETTERS[..] } else { &LETTERS[first..=first] };

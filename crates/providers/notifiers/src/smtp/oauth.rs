@@ -31,7 +31,7 @@ struct Refused {
 }
 
 impl Client {
-    /// `None` if the login is by password.
+    /// Returns `None` if the login uses a password.
     pub(super) fn read(params: Params<'_>) -> Result<Option<Self>, ParamError> {
         let (token_url, id) = match (params.text("token_url")?, params.text("client_id")?) {
             (None, None) => return Ok(None),
@@ -44,7 +44,7 @@ impl Client {
         Ok(Some(Self { token_url, id, scope: params.required("scope")?.to_owned() }))
     }
 
-    pub(super) async fn token(&self, access: &Material, within: Duration) -> Result<SecretString, Fault> {
+    pub(super) async fn token(&self, access: &Material, time_limit: Duration) -> Result<SecretString, Fault> {
         let secret = access.get("client_secret").trim();
         if secret.is_empty() {
             return Err(Fault::permanent("give `client_secret` under `access`"));
@@ -55,19 +55,19 @@ impl Client {
             ("client_secret", secret),
             ("scope", &self.scope),
         ];
-        let form = serde_urlencoded::to_string(form).expect("pairs of texts are a form");
-        let http = Http::new(None, within)?;
+        let form = serde_urlencoded::to_string(form).expect("string pairs can be form-encoded");
+        let http = Http::new(None, time_limit)?;
         let request = http.request(Method::POST, &self.token_url);
         let request = request.header("content-type", "application/x-www-form-urlencoded").body(form);
         let reply = http.send(request).await?;
         if reply.status.is_success() {
             return Ok(reply.json::<Granted>()?.access_token);
         }
-        let said = match reply.json() {
+        let detail = match reply.json() {
             Ok(Refused { error, error_description }) => format!("{error} {error_description}"),
-            Err(_) => "no error of OAuth".to_owned(),
+            Err(_) => "the response is not an OAuth error".to_owned(),
         };
-        let fault = reply.fault(&hide(&said, [access]));
+        let fault = reply.fault(&hide(&detail, [access]));
         Err(match reply.status.as_u16() {
             429 | 500..=599 => fault,
             _ => Fault::wrong_credential(fault.message)

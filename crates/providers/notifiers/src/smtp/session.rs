@@ -1,4 +1,4 @@
-//! One conversation with a mail server, directly or through the node's proxy.
+//! One SMTP session with a mail server, directly or through the node's proxy.
 
 use std::{
     fmt::Display,
@@ -38,7 +38,7 @@ use zeroize::Zeroizing;
 
 use super::{Protection, Settings};
 
-/// The reply that asks for the next line of a login.
+/// The reply code with which the server requests the next line of an AUTH exchange.
 const GO_ON: u16 = 334;
 
 pub(super) struct Session {
@@ -46,25 +46,25 @@ pub(super) struct Session {
     within: Duration,
 }
 
-/// TLS from the first byte on, over a connection that may be a tunnel.
+/// An implicit-TLS stream, over a connection that may be a proxy tunnel.
 #[derive(Debug)]
 struct Encrypted(TlsStream<TcpStream>);
 
 impl Session {
     pub(super) async fn open(settings: &Settings) -> Result<Self, Fault> {
-        let (hello, within) = (ClientId::default(), settings.timeout);
+        let (hello, time_limit) = (ClientId::default(), settings.timeout);
         let stream = connect(settings).await?;
         let stream: Box<dyn AsyncTokioStream> = match settings.tls {
             Protection::Implicit => Box::new(encrypt(settings, stream).await?),
             Protection::Disable | Protection::Starttls => Box::new(stream),
         };
         let mut connection =
-            timed(within, AsyncSmtpConnection::connect_with_transport(stream, &hello)).await?;
+            timed(time_limit, AsyncSmtpConnection::connect_with_transport(stream, &hello)).await?;
         if settings.tls == Protection::Starttls {
             let parameters = parameters(settings)?;
-            timed(within, connection.starttls(parameters, &hello)).await?;
+            timed(time_limit, connection.starttls(parameters, &hello)).await?;
         }
-        Ok(Self { connection, within })
+        Ok(Self { connection, within: time_limit })
     }
 
     pub(super) async fn log_in(&mut self, user: &str, password: &str) -> Result<(), Fault> {
@@ -72,41 +72,41 @@ impl Session {
         timed(self.within, self.connection.auth(DEFAULT_MECHANISMS, &credentials)).await.map(drop)
     }
 
-    /// The token has a line of its own, because it is longer than a command may be (RFC 4954 section 4).
+    /// Sends the token on a separate line, because it is longer than a command may be (RFC 4954 section 4).
     pub(super) async fn log_in_by_token(&mut self, user: &str, token: &str) -> Result<(), Fault> {
         if !self.connection.server_info().supports_auth_mechanism(Mechanism::Xoauth2) {
-            return Err(Fault::permanent("the mail server offers no XOAUTH2: log in with `password`"));
+            return Err(Fault::permanent("the mail server does not offer XOAUTH2: log in with `password`"));
         }
         self.command("AUTH XOAUTH2\r\n").await?;
         let proof = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
         let mut line = Zeroizing::new(BASE64_STANDARD.encode(proof.as_bytes()));
         line.push_str("\r\n");
-        let mut answer = self.command(line.as_str()).await;
-        if answer.as_ref().is_ok_and(|it| it.has_code(GO_ON)) {
+        let mut response = self.command(line.as_str()).await;
+        if response.as_ref().is_ok_and(|it| it.has_code(GO_ON)) {
             // Some servers explain a refusal first, and give its code after an empty line.
-            answer = self.command("\r\n").await;
+            response = self.command("\r\n").await;
         }
-        answer.map(drop).map_err(|fault| {
-            let said = fault.message.replace(line.trim_end(), "…").replace(token, "…");
-            Fault { message: said, ..fault }.advised("check that the client may send as `user`")
+        response.map(drop).map_err(|fault| {
+            let message = fault.message.replace(line.trim_end(), "…").replace(token, "…");
+            Fault { message, ..fault }.advised("check that the client may send as `user`")
         })
     }
 
-    /// Sends to every recipient that the server accepts: a mailbox that is gone must not keep the mail from the others.
+    /// Sends to every recipient that the server accepts, so that a deleted mailbox does not block the others.
     pub(super) async fn send(mut self, mail: &Mail) -> Result<String, Fault> {
         let (envelope, content) = (mail.envelope(), mail.formatted());
         let mut options = Vec::new();
         if !content.is_ascii() {
             if !self.connection.server_info().supports_feature(Extension::SmtpUtfEight) {
-                return Err(Fault::permanent("the mail server takes only addresses in ASCII"));
+                return Err(Fault::permanent("the mail server accepts only ASCII addresses"));
             }
             options = vec![MailParameter::SmtpUtfEight, MailParameter::Body(MailBodyParameter::EightBitMime)];
         }
         self.command(commands::Mail::new(envelope.from().cloned(), options)).await?;
         let mut refused = Vec::new();
         for to in envelope.to() {
-            let asked = self.connection.command(commands::Rcpt::new(to.clone(), Vec::new()));
-            match timeout(self.within, asked).await.map_err(|_| late(self.within))? {
+            let rcpt = self.connection.command(commands::Rcpt::new(to.clone(), Vec::new()));
+            match timeout(self.within, rcpt).await.map_err(|_| late(self.within))? {
                 Ok(_) => {}
                 Err(error) if error.is_permanent() => refused.push(format!("`{to}` is refused: {error}")),
                 Err(error) => return Err(fault(&error)),
@@ -117,17 +117,17 @@ impl Session {
         }
         self.command(commands::Data).await?;
         let sent = timeout(self.within, self.connection.message(&content)).await;
-        let answer = sent.map_err(|_| late(self.within))?.map_err(|error| match error.is_permanent() {
+        let response = sent.map_err(|_| late(self.within))?.map_err(|error| match error.is_permanent() {
             true => Fault::rejected(error.to_string()),
             false => fault(&error),
         })?;
-        // The mail is accepted, however the server takes leave.
+        // The mail is already accepted, so the result of QUIT does not matter.
         drop(timeout(Duration::from_secs(1), self.connection.quit()).await);
         if !refused.is_empty() {
-            tracing::warn!(why = refused.join("; "), "a mail has not reached every recipient");
+            tracing::warn!(why = refused.join("; "), "the mail server rejected some recipients");
         }
-        let said = format!("{} {}", answer.code(), answer.message().collect::<Vec<_>>().join(" "));
-        Ok([vec![said], refused].concat().join("; "))
+        let summary = format!("{} {}", response.code(), response.message().collect::<Vec<_>>().join(" "));
+        Ok([vec![summary], refused].concat().join("; "))
     }
 
     async fn command(&mut self, command: impl Display) -> Result<Response, Fault> {
@@ -136,22 +136,23 @@ impl Session {
 }
 
 async fn connect(settings: &Settings) -> Result<TcpStream, Fault> {
-    let (host, port, within) = (settings.host.as_str(), settings.port, settings.timeout);
+    let (host, port, time_limit) = (settings.host.as_str(), settings.port, settings.timeout);
     let proxy = Outbound::installed().proxy.clone();
     if let Some(proxy) = proxy.filter(|proxy| settings.tls != Protection::Disable && proxy.carries(host)) {
-        return proxy.tunnel(host, port, None, within).await;
+        return proxy.tunnel(host, port, None, time_limit).await;
     }
-    let connected = timeout(within, TcpStream::connect((host, port))).await.map_err(|_| late(within))?;
-    connected.map_err(|error| Fault::unreachable(format!("no connection: {error}")))
+    let connected =
+        timeout(time_limit, TcpStream::connect((host, port))).await.map_err(|_| late(time_limit))?;
+    connected.map_err(|error| Fault::unreachable(format!("failed to connect: {error}")))
 }
 
 async fn encrypt(settings: &Settings, stream: TcpStream) -> Result<Encrypted, Fault> {
     let connector = TlsConnector::from(Arc::new(client_config(settings.ca_file.as_deref())?));
     let name = ServerName::try_from(settings.host.clone());
-    let name = name.map_err(|_| Fault::permanent("`host` is no host name or address"))?;
-    let shaken = timeout(settings.timeout, connector.connect(name, stream)).await;
-    let shaken = shaken.map_err(|_| late(settings.timeout))?;
-    shaken.map(Encrypted).map_err(|error| Fault::unreachable(format!("no TLS: {error}")))
+    let name = name.map_err(|_| Fault::permanent("`host` is not a host name or address"))?;
+    let handshake = timeout(settings.timeout, connector.connect(name, stream)).await;
+    let handshake = handshake.map_err(|_| late(settings.timeout))?;
+    handshake.map(Encrypted).map_err(|error| Fault::unreachable(format!("the TLS handshake failed: {error}")))
 }
 
 fn parameters(settings: &Settings) -> Result<TlsParameters, Fault> {
@@ -167,21 +168,21 @@ fn parameters(settings: &Settings) -> Result<TlsParameters, Fault> {
     parameters.build_rustls().map_err(|error| fault(&error))
 }
 
-async fn timed<T>(within: Duration, step: impl Future<Output = Result<T, Error>>) -> Result<T, Fault> {
-    timeout(within, step).await.map_err(|_| late(within))?.map_err(|error| fault(&error))
+async fn timed<T>(time_limit: Duration, step: impl Future<Output = Result<T, Error>>) -> Result<T, Fault> {
+    timeout(time_limit, step).await.map_err(|_| late(time_limit))?.map_err(|error| fault(&error))
 }
 
-fn late(within: Duration) -> Fault {
-    Fault::lost(format!("no answer of the mail server within {within:?}"))
+fn late(time_limit: Duration) -> Fault {
+    Fault::lost(format!("no response from the mail server within {time_limit:?}"))
 }
 
 fn fault(error: &Error) -> Fault {
-    let why = error.to_string();
+    let message = error.to_string();
     match error.status().map(|code| code.to_string()) {
-        Some(code) if code == "535" || code == "530" => Fault::wrong_credential(why),
-        Some(_) if error.is_transient() => Fault::retryable(why),
-        Some(_) => Fault::permanent(why),
-        None => Fault::unreachable(why),
+        Some(code) if code == "535" || code == "530" => Fault::wrong_credential(message),
+        Some(_) if error.is_transient() => Fault::retryable(message),
+        Some(_) => Fault::permanent(message),
+        None => Fault::unreachable(message),
     }
 }
 
