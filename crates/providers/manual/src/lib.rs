@@ -10,7 +10,7 @@ use provider_sdk::{
     Address, Capabilities, ClosedSessions, Fault, InstallRequest, KeyIssuer, Login, Material, NodeSettings,
     Origin, PreflightIssue, Probe, Provider, Requirements, RetireRequest, TemporaryUser, TemporaryUsers,
     params::{Description, Form, Param, ParamError, Params},
-    target::TargetKind,
+    target::{StrategyError, TargetKind},
 };
 
 static DESCRIPTION: Description = Description {
@@ -47,7 +47,7 @@ impl TargetKind for Manual {
         self.address(target).map(drop)
     }
 
-    fn supports(&self, _: &Target, _: &Strategy) -> Result<(), String> {
+    fn supports(&self, _: &Target, _: &Strategy) -> Result<(), StrategyError> {
         Ok(())
     }
 
