@@ -1,5 +1,5 @@
-//! A session of the administrative user. It keeps its queries prepared, because planning a query of the catalogue takes up to ten
-//! times as long as running it.
+//! A session of the admin user. It caches prepared statements, because planning a catalogue query takes up to ten times
+//! as long as running it.
 
 use std::{
     collections::BTreeMap,
@@ -9,12 +9,12 @@ use std::{
 
 use tokio_postgres::{Client, Error, Row, Statement, error::SqlState, types::ToSql};
 
-/// Most queries that one session keeps.
+/// Maximum number of prepared statements that one session caches.
 const MOST_PREPARED: usize = 64;
 
 #[derive(Debug)]
 pub struct AdminSession {
-    /// By their texts.
+    /// Keyed by SQL text.
     prepared: Mutex<BTreeMap<String, Statement>>,
     client: Client,
 }
@@ -50,8 +50,8 @@ impl AdminSession {
     }
 
     async fn statement(&self, text: &str) -> Result<Statement, Error> {
-        let kept = self.prepared().get(text).cloned();
-        if let Some(statement) = kept {
+        let cached = self.prepared().get(text).cloned();
+        if let Some(statement) = cached {
             return Ok(statement);
         }
         let statement = self.client.prepare(text).await?;
@@ -75,7 +75,7 @@ impl Deref for AdminSession {
     }
 }
 
-/// A pooler in between has changed to a connection that does not know the query.
+/// Whether a pooler has switched to a server connection on which the statement was not prepared.
 fn is_unprepared(error: &Error) -> bool {
     error.code() == Some(&SqlState::INVALID_SQL_STATEMENT_NAME)
 }

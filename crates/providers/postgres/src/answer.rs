@@ -1,5 +1,5 @@
-//! Classifies PostgreSQL errors by SQLSTATE (manual, appendix A) and server routine, never by message, which the server may
-//! translate.
+//! Classifies PostgreSQL errors by SQLSTATE (manual, appendix A) and server routine, never by message, which the server
+//! may translate.
 
 use std::error::Error as _;
 
@@ -10,47 +10,48 @@ use tokio_postgres::{
     error::{DbError, Severity, SqlState},
 };
 
-/// The routine that reports a role as missing, unable to log in or over its connection limit. It runs after the password
-/// check.
+/// The routine that reports a role as missing, unable to log in or over its connection limit. It runs after the
+/// password check.
 const SESSION_USER: &str = "InitializeSessionUserId";
-/// Where it says that a database is missing or closed to the role: after the login itself.
+/// The routines that report a database as missing or inaccessible to the role. They run after authentication.
 const AFTER_LOGIN: [&str; 2] = ["InitPostgres", "CheckMyDatabase"];
-/// Where it says `tuple concurrently updated`, when two sessions alter one role.
+/// Prefix of the routines that report `tuple concurrently updated` when two sessions alter the same role.
 const CONCURRENT: &str = "simple_heap_";
-/// What begins a verifier; a message that contains one is not passed on.
+/// Prefix of a SCRAM verifier. Messages that contain one are redacted.
 const VERIFIER: &str = "SCRAM-SHA-256$";
 
-/// What a refused login tells of the password.
+/// Classifies a failed login by what it proves about the password.
 pub fn login_refused(error: &Error) -> Probe {
-    let Some(answer) = error.as_db_error() else { return Probe::Unknown(not_connected(error)) };
-    let routine = answer.routine().unwrap_or_default();
-    let why = said(answer);
-    match *answer.code() {
-        SqlState::INVALID_PASSWORD => Probe::Refused(why),
-        SqlState::INVALID_AUTHORIZATION_SPECIFICATION if routine == SESSION_USER => Probe::Refused(why),
-        // `pg_hba.conf` turned this host away: that says nothing of the password, nor of other hosts.
+    let Some(db_error) = error.as_db_error() else { return Probe::Unknown(not_connected(error)) };
+    let routine = db_error.routine().unwrap_or_default();
+    let reason = said(db_error);
+    match *db_error.code() {
+        SqlState::INVALID_PASSWORD => Probe::Refused(reason),
+        SqlState::INVALID_AUTHORIZATION_SPECIFICATION if routine == SESSION_USER => Probe::Refused(reason),
+        // `pg_hba.conf` rejected this host, which proves nothing about the password or about other hosts.
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            Probe::Unknown(Fault::rejected(format!("{why} (the password was not looked at)")))
+            Probe::Unknown(Fault::rejected(format!("{reason} (the password was not checked)")))
         }
-        _ if is_unknown_to_pooler(answer) => Probe::Unknown(Fault::rejected(why)),
-        SqlState::TOO_MANY_CONNECTIONS if routine == SESSION_USER => Probe::Admitted(why),
-        SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Probe::Admitted(why),
-        _ if AFTER_LOGIN.contains(&routine) && answer.code() != &SqlState::CANNOT_CONNECT_NOW => {
-            Probe::Admitted(why)
+        _ if is_unknown_to_pooler(db_error) => Probe::Unknown(Fault::rejected(reason)),
+        SqlState::TOO_MANY_CONNECTIONS if routine == SESSION_USER => Probe::Admitted(reason),
+        SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Probe::Admitted(reason),
+        _ if AFTER_LOGIN.contains(&routine) && db_error.code() != &SqlState::CANNOT_CONNECT_NOW => {
+            Probe::Admitted(reason)
         }
-        _ => Probe::Unknown(Fault::unreachable(why)),
+        _ => Probe::Unknown(Fault::unreachable(reason)),
     }
 }
 
-/// The same where a pooler answers. PgBouncer has one code for everything before version 1.21, and tells apart in English alone.
+/// Like [`login_refused`], but also for poolers. Before version 1.21, PgBouncer uses one code for all errors, so only
+/// the English message distinguishes them.
 pub fn pooler_refused(error: &Error) -> Probe {
     const REFUSALS: [&str; 2] = ["authentication failed", "no such user"];
     match error.as_db_error() {
-        Some(answer)
-            if *answer.code() == SqlState::PROTOCOL_VIOLATION
-                && REFUSALS.iter().any(|words| answer.message().contains(words)) =>
+        Some(db_error)
+            if *db_error.code() == SqlState::PROTOCOL_VIOLATION
+                && REFUSALS.iter().any(|words| db_error.message().contains(words)) =>
         {
-            Probe::Refused(said(answer))
+            Probe::Refused(said(db_error))
         }
         _ => login_refused(error),
     }
@@ -58,15 +59,15 @@ pub fn pooler_refused(error: &Error) -> Probe {
 
 /// Classifies a failed admin login.
 pub fn admin_refused(error: &Error, username: &str) -> Fault {
-    let Some(answer) = error.as_db_error() else { return not_connected(error) };
-    let why = said(answer);
-    match *answer.code() {
+    let Some(db_error) = error.as_db_error() else { return not_connected(error) };
+    let reason = said(db_error);
+    match *db_error.code() {
         SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            Fault::wrong_credential(format!("the administrative user `{username}` is refused: {why}"))
+            Fault::wrong_credential(format!("the administrative user `{username}` is refused: {reason}"))
         }
-        SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(why),
-        _ if is_unknown_to_pooler(answer) => Fault::rejected(why),
-        _ => Fault::unreachable(why),
+        SqlState::INVALID_CATALOG_NAME | SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(reason),
+        _ if is_unknown_to_pooler(db_error) => Fault::rejected(reason),
+        _ => Fault::unreachable(reason),
     }
 }
 
@@ -77,54 +78,53 @@ pub fn unsent(error: &Error) -> Fault {
 
 /// Classifies a failed write. It may have taken effect unless the server reported the failure.
 pub fn sent(error: &Error) -> Fault {
-    let Some(answer) = error.as_db_error() else {
+    let Some(db_error) = error.as_db_error() else {
         return Fault::lost(format!("the connection was lost before the reply: {}", chain(error)));
     };
-    let why = said(answer);
-    // The session died with it; whether before or after the commit, the reply does not say.
-    if matches!(answer.parsed_severity(), Some(Severity::Fatal | Severity::Panic)) {
-        return Fault::lost(format!("the session ended before the reply: {why}"));
+    let reason = said(db_error);
+    // The session was terminated, and the reply does not say whether that was before or after the commit.
+    if matches!(db_error.parsed_severity(), Some(Severity::Fatal | Severity::Panic)) {
+        return Fault::lost(format!("the session ended before the reply: {reason}"));
     }
-    match *answer.code() {
-        SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(format!("{why} (a grant is missing)")),
+    match *db_error.code() {
+        SqlState::INSUFFICIENT_PRIVILEGE => Fault::rejected(format!("{reason} (a grant is missing)")),
         SqlState::T_R_SERIALIZATION_FAILURE
         | SqlState::T_R_DEADLOCK_DETECTED
         | SqlState::LOCK_NOT_AVAILABLE
         | SqlState::QUERY_CANCELED
-        // A standby: after a failover the name may lead to the primary again.
-        | SqlState::READ_ONLY_SQL_TRANSACTION => Fault::retryable(why),
-        _ if answer.code().code().starts_with("53") => Fault::retryable(why),
-        SqlState::INTERNAL_ERROR if answer.routine().is_some_and(|it| it.starts_with(CONCURRENT)) => {
-            Fault::retryable(why)
+        // The server is a standby. After a failover, the host name may resolve to the primary again.
+        | SqlState::READ_ONLY_SQL_TRANSACTION => Fault::retryable(reason),
+        _ if db_error.code().code().starts_with("53") => Fault::retryable(reason),
+        SqlState::INTERNAL_ERROR if db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT)) => {
+            Fault::retryable(reason)
         }
-        _ => Fault::rejected(why),
+        _ => Fault::rejected(reason),
     }
 }
 
-/// Whether the server has refused a statement with a hashed password for a reason of its own: what it runs to check passwords
-/// cannot look into one.
+/// Whether the server may have rejected a hashed password because its password check needs the plaintext.
 pub fn may_want_plain(error: &Error) -> bool {
     let codes =
         [SqlState::INTERNAL_ERROR, SqlState::INVALID_PARAMETER_VALUE, SqlState::FEATURE_NOT_SUPPORTED];
-    error.as_db_error().is_some_and(|answer| {
-        codes.contains(answer.code()) && !answer.routine().is_some_and(|it| it.starts_with(CONCURRENT))
+    error.as_db_error().is_some_and(|db_error| {
+        codes.contains(db_error.code()) && !db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT))
     })
 }
 
-/// Whether a statement was given up because another transaction keeps what it changes.
+/// Whether the statement timed out waiting for a lock that another transaction holds.
 pub fn is_locked(error: &Error) -> bool {
     error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE)
 }
 
 /// Whether another transaction changed the same row of the catalogue at the same time.
 pub fn is_conflict(error: &Error) -> bool {
-    error.as_db_error().is_some_and(|answer| {
-        *answer.code() == SqlState::T_R_DEADLOCK_DETECTED
-            || answer.routine().is_some_and(|it| it.starts_with(CONCURRENT))
+    error.as_db_error().is_some_and(|db_error| {
+        *db_error.code() == SqlState::T_R_DEADLOCK_DETECTED
+            || db_error.routine().is_some_and(|it| it.starts_with(CONCURRENT))
     })
 }
 
-/// Whether a value cannot be of a column's type, or the type has no `=`.
+/// Whether a value is invalid for a column's type, or the type has no `=` operator.
 pub fn is_unfit_value(error: &Error) -> bool {
     error.code().is_some_and(|code| code.code().starts_with("22") || *code == SqlState::UNDEFINED_FUNCTION)
 }
@@ -137,17 +137,17 @@ pub fn has_dependents(error: &Error) -> bool {
     error.code() == Some(&SqlState::DEPENDENT_OBJECTS_STILL_EXIST)
 }
 
-/// Whether a server has answered, or at least shown a certificate: then its other addresses are not asked.
+/// Whether a server responded, or at least presented a certificate. If so, the host's other addresses are not tried.
 pub fn is_from_server(error: &Error) -> bool {
     error.as_db_error().is_some() || is_untrusted(error)
 }
 
 /// Whether PostgreSQL itself sent the error. Poolers name no routine.
 pub fn is_from_postgres(error: &Error) -> bool {
-    error.as_db_error().is_some_and(|answer| answer.routine().is_some())
+    error.as_db_error().is_some_and(|db_error| db_error.routine().is_some())
 }
 
-/// Whether a login failed in a way that it may not in another database.
+/// Whether the failed login might have another outcome in another database.
 pub fn may_differ_by_database(error: &Error) -> bool {
     error.code() == Some(&SqlState::INVALID_CATALOG_NAME)
         || (error.as_db_error().is_some() && matches!(login_refused(error), Probe::Unknown(_)))
@@ -158,8 +158,8 @@ pub fn is_unknown_role(error: &Error) -> bool {
 }
 
 /// PgBouncer serves only the databases that it is configured for.
-fn is_unknown_to_pooler(answer: &DbError) -> bool {
-    *answer.code() == SqlState::PROTOCOL_VIOLATION && answer.message().starts_with("no such database")
+fn is_unknown_to_pooler(db_error: &DbError) -> bool {
+    *db_error.code() == SqlState::PROTOCOL_VIOLATION && db_error.message().starts_with("no such database")
 }
 
 /// Classifies a connection failure without a server error.
@@ -168,7 +168,7 @@ fn not_connected(error: &Error) -> Fault {
     with_certificate_advice(Fault::new(class, chain(error)))
 }
 
-/// Whether TLS itself, and not the network under it, ended the handshake; or the server shunned channel binding.
+/// Whether the handshake failed in TLS rather than in the network, or the server did not use channel binding.
 fn is_untrusted(error: &Error) -> bool {
     let mut source = error.source();
     while let Some(cause) = source {
@@ -182,13 +182,13 @@ fn is_untrusted(error: &Error) -> bool {
 }
 
 /// The server's message, unless it quotes a verifier.
-fn said(answer: &DbError) -> String {
-    let message = answer.message();
+fn said(db_error: &DbError) -> String {
+    let message = db_error.message();
     let message = if message.contains(VERIFIER) { "the statement was not understood" } else { message };
-    format!("{message} (SQLSTATE {})", answer.code().code())
+    format!("{message} (SQLSTATE {})", db_error.code().code())
 }
 
-/// The error and what caused it; connection errors carry no secret.
+/// Formats the error with its causes. Connection errors contain no secrets.
 fn chain(error: &Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

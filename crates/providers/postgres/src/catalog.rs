@@ -1,4 +1,5 @@
-//! What the catalogue says of tables: who may use them, and what lies behind them. PostgreSQL's own objects have oids below 16384.
+//! Catalogue queries about tables: who may use them, and what they depend on. PostgreSQL's built-in objects have oids
+//! below 16384.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,21 +9,23 @@ use tokio_postgres::{Row, types::ToSql};
 
 use crate::{admin_session::AdminSession, answer};
 
-/// Catalogues with passwords, or with data of every table.
+/// Catalogues that contain passwords, or data from every table.
 pub const CLOSED_CATALOGS: &str = "'pg_authid', 'pg_shadow', 'pg_user_mapping', 'pg_statistic', \
     'pg_statistic_ext_data', 'pg_largeobject', 'pg_hba_file_rules', 'pg_file_settings'";
 
-/// Whether `pg_proc AS routine` reaches files or password hashes, as far as its name and text tell.
+/// Whether `pg_proc AS routine` accesses files or password hashes, judging by its name and source.
 pub const IS_SENSITIVE_ROUTINE: &str = "(CASE WHEN routine.oid < 16384 THEN routine.proname::text \
         ELSE routine.prosrc || coalesce(pg_get_functiondef(CASE WHEN routine.prokind IN ('f', 'p') THEN routine.oid END), '') END \
     ~* '[[:<:]](pg_authid|pg_shadow|pg_read_file|pg_read_binary_file|pg_ls_dir|pg_file_write|lo_import|lo_export)[[:>:]]')";
 
-/// Whether `pg_class AS class` holds data of applications. The views of `pg_stat_statements` show a login only its own texts.
+/// Whether `pg_class AS class` holds application data. The `pg_stat_statements` views show a login only its own
+/// statements.
 pub const IS_DATA: &str = "(class.oid >= 16384 AND class.relpersistence <> 't' \
     AND class.relnamespace <> coalesce(to_regnamespace('information_schema')::oid, 0) \
     AND NOT (class.relkind = 'v' AND class.relname IN ('pg_stat_statements', 'pg_stat_statements_info')))";
 
-/// Each relation of `$1` with itself, its partitions and what its rules name. `pg_depend` would leave the catalogues out.
+/// Pairs each relation in `$1` with itself, its partitions and the relations that its rules name. `pg_depend` would
+/// omit the system catalogues.
 pub const BEHIND: &str = "WITH RECURSIVE behind(root, part) AS (SELECT root, root FROM unnest($1::oid[]) AS root \
     UNION SELECT root, next FROM behind, LATERAL ( \
         SELECT (regexp_matches(ev_action::text, ':relid ([0-9]+)', 'g'))[1]::oid FROM pg_rewrite \
@@ -41,7 +44,7 @@ pub const HELD: &str = "WITH own AS MATERIALIZED (SELECT role.oid FROM pg_roles 
         FROM pg_class AS class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
         WHERE relkind IN ('r', 'p', 'v', 'm', 'f'))";
 
-/// Most tables that are listed for one login.
+/// Maximum number of tables that are listed for one login.
 const MOST_GRANTED: usize = 10_000;
 
 pub async fn query(
@@ -52,7 +55,7 @@ pub async fn query(
     client.query(text, values).await.map_err(|error| answer::unsent(&error))
 }
 
-/// The tables that a login may read and write, and the catalogues of password hashes if it may.
+/// Returns the tables that a login may read and write, including the password hash catalogues if it may access them.
 pub async fn granted(client: &AdminSession, login: &str) -> Result<BTreeSet<Right>, Fault> {
     let text = format!(
         "{HELD} SELECT nspname || '.' || held.relname, reads, writes FROM held JOIN pg_class AS class USING (oid) \
@@ -68,7 +71,7 @@ pub async fn granted(client: &AdminSession, login: &str) -> Result<BTreeSet<Righ
     Ok(rights)
 }
 
-/// Those of the relations that reach password hashes or files, each with what it reaches.
+/// Returns the relations that expose password hashes or files, each with a description of what it exposes.
 pub async fn sensitive(client: &AdminSession, relations: &[u32]) -> Result<BTreeMap<u32, String>, Fault> {
     let text = format!(
         "{BEHIND} SELECT root, format('`%s`', relname) FROM behind JOIN pg_class ON oid = part \

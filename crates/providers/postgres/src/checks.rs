@@ -1,4 +1,4 @@
-//! The conditions that `credential check` and the preflight of a rotation have in common.
+//! Checks that `credential check` and the preflight of a rotation have in common.
 
 use model::{process::attempt::FailureClass, resource::credential::Strategy};
 use provider_sdk::{
@@ -30,76 +30,78 @@ impl Server {
         }))
     }
 
-    /// Returns what blocks a strategy, and those of its roles that exist.
+    /// Returns the issues that affect `strategy`, and those of its roles that exist.
     pub async fn survey(
         &self,
         primary: &Primary,
         strategy: &Strategy,
-        wanted: &Requirements<'_>,
+        requirements: &Requirements<'_>,
         mode: RepairMode,
     ) -> Result<(Vec<PreflightIssue>, Vec<preflight::Role>), Fault> {
         let client = &*primary.session;
         supports(strategy).map_err(Fault::permanent)?;
         let names = strategy.usernames();
-        let current = wanted.current.map(|login| login.principal.as_str());
-        if !wanted.is_own_login && names.contains(&self.admin.principal.as_str()) {
-            let message =
-                format!("`{}` is the administrative user and cannot end itself", self.admin.principal);
+        let current = requirements.current.map(|login| login.principal.as_str());
+        if !requirements.is_own_login && names.contains(&self.admin.principal.as_str()) {
+            let message = format!(
+                "`{}` is the administrative user and cannot revoke its own login",
+                self.admin.principal
+            );
             return Err(Fault::permanent(message));
         }
         let admin = preflight::admin(client).await?;
-        let mut found = preflight::of_server(&admin);
-        found.extend(outlook::followers_by(client, strategy, current).await?);
+        let mut issues = preflight::of_server(&admin);
+        issues.extend(outlook::followers_by(client, strategy, current).await?);
         let database =
             preflight::login_database(client, &self.connector.settings().consumer_database).await?;
         let first = preflight::role(client, names[0]).await?;
-        found.extend(preflight::of_rotated(&admin, names[0], first.as_ref(), &database));
+        issues.extend(preflight::of_rotated(&admin, names[0], first.as_ref(), &database));
         let mut roles = Vec::from_iter(first);
         if let Strategy::AlternatingUsers { usernames } = strategy {
-            // A rotation that is going to stop changes nothing.
-            let mode = if pass(&found).is_ok() { mode } else { RepairMode::DryRun };
+            // Do not repair anything if the rotation is going to fail anyway.
+            let mode = if pass(&issues).is_ok() { mode } else { RepairMode::DryRun };
             let pair =
                 UserPair { server: self, primary, admin: &admin, usernames, current, database: &database };
             let mut problems = pair.check(mode).await?;
-            // The rights that the administrative user lacks are often the same for both.
-            problems.retain(|it| it.fix.is_none() || !found.iter().any(|known| known.fix == it.fix));
-            found.extend(problems);
+            // The admin user often lacks the same privileges for both roles.
+            problems.retain(|it| it.fix.is_none() || !issues.iter().any(|reported| reported.fix == it.fix));
+            issues.extend(problems);
             roles.extend(preflight::role(client, &usernames[1]).await?);
         }
-        Ok((found, roles))
+        Ok((issues, roles))
     }
 
-    /// The same, with what could go wrong between now and the next rotations.
+    /// Like [`Self::survey`], but also reports what could go wrong in later rotations.
     pub async fn look_ahead(
         &self,
         primary: &Primary,
         strategy: &Strategy,
-        wanted: &Requirements<'_>,
+        requirements: &Requirements<'_>,
     ) -> Result<Vec<PreflightIssue>, Fault> {
         let client = &*primary.session;
-        let current = wanted.current.map(|login| login.principal.as_str());
-        let (mut found, roles) = self.survey(primary, strategy, wanted, RepairMode::DryRun).await?;
+        let current = requirements.current.map(|login| login.principal.as_str());
+        let (mut issues, roles) = self.survey(primary, strategy, requirements, RepairMode::DryRun).await?;
         for role in roles.iter().filter(|role| role.can_login) {
             match refuses_any_password(self, &anyone(&role.name)).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
-                    found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
+                    issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
                 checked => checked?,
             }
         }
-        if pass(&found).is_ok() {
+        if pass(&issues).is_ok() {
             for role in &roles {
                 let login = Login::new(&role.name, Password::generate(&self.secrets));
                 let form = self.connector.settings().password_form;
-                found.extend(outlook::refused_password(client, &login, form).await?);
+                issues.extend(outlook::refused_password(client, &login, form).await?);
             }
         }
         if let Some(name) = current {
-            found.extend(outlook::lack_of_room(client, name).await?);
-            if let Some(lifetime) = wanted.lifetime {
-                found.extend(outlook::early_end(client, name, lifetime).await?);
+            issues.extend(outlook::lack_of_room(client, name).await?);
+            if let Some(lifetime) = requirements.lifetime {
+                issues.extend(outlook::early_end(client, name, lifetime).await?);
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 }

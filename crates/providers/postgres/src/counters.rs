@@ -8,21 +8,21 @@ use provider_sdk::Fault;
 use crate::{admin_session::AdminSession, answer, catalog::query, label::Label, statement::Statement};
 
 pub const OTHER_DATABASE_GAP: &str = "it ran statements in another database";
-/// Most statements of one login that are read, and most characters of each.
+/// Maximum number of statements that are read for one login, and maximum length of each in characters.
 const MOST_STATEMENTS: usize = 2000;
 const LONGEST_STATEMENT: usize = 16_384;
 
 const PRELOAD: &str = "add `pg_stat_statements` to `shared_preload_libraries` and restart the server";
 
-/// The extension at one server.
+/// The state of the `pg_stat_statements` extension at one server.
 pub struct Extension {
-    /// Quoted. `None` if it is not created in this database.
+    /// The quoted schema name. `None` if the extension is not created in this database.
     schema: Option<String>,
-    /// What to do so that it counts and can be read; `None` if it does.
+    /// The steps needed before statements are counted and readable. `None` if they already are.
     pub advice: Option<String>,
     has_history: bool,
     counts_utility: bool,
-    /// The administrative user has a `track` of its own, which hides that of the server.
+    /// Whether the admin user has its own `track` setting, which hides the server's.
     is_track_hidden: bool,
     pub now_ms: i64,
 }
@@ -35,7 +35,7 @@ pub struct History {
 #[derive(Default)]
 pub struct Counters {
     pub is_measured: bool,
-    /// With how often each ran.
+    /// Each statement with its number of calls.
     pub statements: Vec<(Statement, u64)>,
     pub gaps: Vec<String>,
     pub has_used_other_database: bool,
@@ -62,24 +62,24 @@ impl Extension {
         let is = |at: usize| row.get::<_, Option<bool>>(at) == Some(true);
         let schema = row.get::<_, Option<&str>>(0).map(escape_identifier);
         let (admin, track) = (escape_identifier(row.get(2)), row.get::<_, Option<&str>>(5));
-        let place = schema.as_deref().unwrap_or_default();
+        let schema_name = schema.as_deref().unwrap_or_default();
         let steps = [
             (track.is_none(), PRELOAD.to_owned()),
             (schema.is_none(), "run `CREATE EXTENSION pg_stat_statements` in the target's database".into()),
             (track == Some("none") && !is(6), "set `pg_stat_statements.track = top`".into()),
             (is(8), "set `compute_query_id = auto`".into()),
             (!is(3), format!("run `GRANT pg_read_all_stats TO {admin}`")),
-            (schema.is_some() && !is(4), format!("run `GRANT USAGE ON SCHEMA {place} TO {admin}`")),
+            (schema.is_some() && !is(4), format!("run `GRANT USAGE ON SCHEMA {schema_name} TO {admin}`")),
             (
                 schema.is_some() && !is(10),
-                format!("run `GRANT SELECT ON {place}.pg_stat_statements TO {admin}`"),
+                format!("run `GRANT SELECT ON {schema_name}.pg_stat_statements TO {admin}`"),
             ),
         ];
         let steps: Vec<String> =
             steps.into_iter().filter_map(|(is_due, step)| is_due.then_some(step)).collect();
         Ok(Self {
             advice: (!steps.is_empty())
-                .then(|| format!("what logins do is not counted: {}", steps.join(", then "))),
+                .then(|| format!("statements are not counted: {}", steps.join(", then "))),
             schema,
             has_history: is(9),
             counts_utility: is(7),
@@ -103,7 +103,7 @@ impl Extension {
     }
 }
 
-/// The texts are taken apart here and dropped, with whatever literals they hold.
+/// Reads the counters of `login`. Statement texts are parsed here and then dropped, with any literals in them.
 pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> Result<Counters, Fault> {
     let extension = Extension::find(client).await?;
     let Some(schema) = extension.readable() else {
@@ -141,7 +141,7 @@ pub async fn read(client: &AdminSession, login: &str, label: Option<Label>) -> R
     Ok(counters)
 }
 
-/// Why entries may be gone. The label has the evictions of the primary.
+/// Returns why entries may have been dropped. The eviction count in the label is the primary's.
 async fn lost(
     client: &AdminSession,
     extension: &Extension,
@@ -149,10 +149,10 @@ async fn lost(
 ) -> Result<Option<&'static str>, Fault> {
     Ok(match extension.history(client).await? {
         None => Some(
-            "`pg_stat_statements_info` is needed to know of dropped entries: from PostgreSQL 14 on, run `ALTER EXTENSION pg_stat_statements UPDATE`",
+            "`pg_stat_statements_info` is needed to detect dropped entries: from PostgreSQL 14 on, run `ALTER EXTENSION pg_stat_statements UPDATE`",
         ),
         Some(history) if label.is_some_and(|label| history.reset_ms > label.created_ms) => {
-            Some("the counters were reset after the login was made")
+            Some("the counters were reset after the login was created")
         }
         Some(history)
             if history.evictions > 0 && label.is_none_or(|label| label.evictions != history.evictions) =>
@@ -165,7 +165,7 @@ async fn lost(
     })
 }
 
-/// Why statements may not have been counted, or not for this login.
+/// Returns why statements may not have been counted, or may have been counted for another role.
 async fn uncounted(
     client: &AdminSession,
     extension: &Extension,
@@ -187,14 +187,14 @@ async fn uncounted(
     let mut gaps = Vec::new();
     if let Some(role) = row.get::<_, Option<&str>>(0) {
         gaps.push(format!(
-            "what it does after `SET ROLE` is counted for `{role}`, together with that role's other users"
+            "its statements after `SET ROLE` are counted for `{role}`, together with that role's other users"
         ));
     }
     if row.get(1) {
         gaps.push("a setting of the role or the database turns counting off: reset it".into());
     }
     if extension.is_track_hidden && !row.get::<_, bool>(2) {
-        gaps.push("nothing was counted for anybody: see that `pg_stat_statements.track` is `top`".into());
+        gaps.push("nothing was counted for any role: check that `pg_stat_statements.track` is `top`".into());
     }
     if !extension.counts_utility {
         gaps.push("`COPY` and `DO` are not counted: set `pg_stat_statements.track_utility = on`".into());

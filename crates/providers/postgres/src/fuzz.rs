@@ -2,7 +2,7 @@
 
 use crate::statement::Statement;
 
-/// The text of a statement, as `pg_stat_statements` or a gate shows it.
+/// Parses a statement in the forms in which `pg_stat_statements` and a gate record it.
 pub fn statement(text: &str) {
     let _ = Statement::read(text);
     let _ = Statement::read_recorded(text);

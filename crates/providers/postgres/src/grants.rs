@@ -1,4 +1,5 @@
-//! Changes grants while other leases do the same. All grants on a table are one row of the catalogue, which PostgreSQL does not lock.
+//! Changes grants concurrently with other leases. All grants on a table are stored in one catalogue row, which
+//! PostgreSQL does not lock.
 
 use std::time::Duration;
 
@@ -8,19 +9,19 @@ use zeroize::Zeroizing;
 
 use crate::{admin_session::AdminSession, answer, catalog::query};
 
-/// Waits for the other sessions of Revolve. The key of the lock is `revolve` in ASCII.
+/// Serializes with Revolve's other sessions. The lock key is `revolve` in ASCII.
 const QUEUE: &str = "SET LOCAL lock_timeout = 2000; SELECT pg_advisory_xact_lock(32199706694940261); ";
-/// A policy needs its table alone, and the table's users wait behind it.
+/// Creating a policy locks its table exclusively, and the table's users queue behind that lock.
 const PATIENCE: &str = "SET LOCAL lock_timeout = 500; ";
 const MOST_CONFLICTS: u32 = 10;
 const MOST_LOCK_TIMEOUTS: u32 = 3;
 const LONGEST_PAUSE_MS: u64 = 100;
 
-/// Runs the statements as one transaction, again if another one came between.
+/// Runs the statements as one transaction, and retries after a conflict or a lock timeout.
 pub async fn change(client: &AdminSession, statements: &str) -> Result<(), Error> {
     let (mut conflicts, mut timeouts) = (0, 0);
     loop {
-        // Any login can hold the advisory lock, so after a timeout it goes on without.
+        // Any login can hold the advisory lock, so retries after a timeout skip it.
         let queue = if timeouts == 0 { QUEUE } else { "" };
         let text = Zeroizing::new(format!("{queue}{PATIENCE}{statements}"));
         match client.batch_execute(&text).await {
@@ -32,8 +33,8 @@ pub async fn change(client: &AdminSession, statements: &str) -> Result<(), Error
     }
 }
 
-/// Statements that take a login's policies and the grants that Revolve made. `DROP OWNED` alone revokes as one grantor, and
-/// each privilege may have another.
+/// Returns statements that drop a login's policies and revoke the grants that Revolve made. `DROP OWNED` alone revokes
+/// as a single grantor, and each privilege may have a different one.
 pub async fn revocations(client: &AdminSession, login: &str) -> Result<String, Fault> {
     const QUERY: &str = "WITH traces AS (SELECT classid, objid, objsubid, refobjid FROM pg_shdepend \
             WHERE refclassid = 'pg_authid'::regclass AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1) \

@@ -1,4 +1,5 @@
-//! The comment on a temporary role: what later steps must know of its beginning. The role cannot change it.
+//! The comment on a temporary role. It records facts from the role's creation that later steps need. The role cannot
+//! change it.
 
 use postgres_protocol::escape::escape_literal;
 use provider_sdk::Fault;
@@ -14,11 +15,11 @@ use crate::{
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Label {
-    /// It has `may`, so no role inherits what it makes.
+    /// Whether the role was created from `may`, in which case no other role inherits its objects.
     pub has_may: bool,
-    /// By the clock of the server.
+    /// Creation time by the server's clock.
     pub created_ms: i64,
-    /// How often `pg_stat_statements` had dropped entries by then.
+    /// How many times `pg_stat_statements` had evicted entries when the role was created.
     pub evictions: i64,
     pub rollbacks: Option<RollbackCount>,
 }
@@ -26,14 +27,15 @@ pub struct Label {
 impl Label {
     pub async fn new(client: &AdminSession, has_may: bool) -> Result<Self, Fault> {
         let extension = counters::Extension::find(client).await?;
-        // Statistics must not keep a login from being made. Without the number its usage is partial after any eviction.
+        // Unreadable statistics must not prevent a login from being created. Without the count, the login's usage is
+        // reported as partial after any eviction.
         let history = extension.history(client).await.unwrap_or_else(|fault| {
-            tracing::warn!(%fault, "`pg_stat_statements_info` cannot be read");
+            tracing::warn!(%fault, "failed to read `pg_stat_statements_info`");
             None
         });
         let rollbacks = RollbackCounts::read(client).await.map_or_else(
             |fault| {
-                tracing::warn!(%fault, "the database's rollbacks cannot be read");
+                tracing::warn!(%fault, "failed to read the database's rollback count");
                 None
             },
             |it| it.counted,
@@ -42,7 +44,7 @@ impl Label {
         Ok(Self { has_may, created_ms: extension.now_ms, evictions, rollbacks })
     }
 
-    /// `None` if the role has no comment of ours.
+    /// Returns `None` if the role has no comment that Revolve wrote.
     pub async fn of(client: &AdminSession, login: &str) -> Result<Option<Self>, Fault> {
         const QUERY: &str = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = $1";
         let rows = query(client, QUERY, &[&login]).await?;
@@ -50,6 +52,6 @@ impl Label {
     }
 
     pub fn literal(&self) -> String {
-        escape_literal(&serde_json::to_string(self).expect("numbers and a flag are JSON"))
+        escape_literal(&serde_json::to_string(self).expect("a label serializes to JSON"))
     }
 }

@@ -1,8 +1,9 @@
-//! PostgreSQL, tested with versions 13, 15, 17 and 18. Passwords reach the server as SCRAM-SHA-256 verifiers computed here, so
-//! none travels in SQL text unless the target says so; a login is proven by logging in; sessions are cut with
-//! `pg_terminate_backend`.
+//! The PostgreSQL provider, tested with versions 13, 15, 17 and 18. Passwords are sent as SCRAM-SHA-256 verifiers that
+//! are computed here, so no password appears in SQL text unless the target sets `password_form: plain`. A login is
+//! verified by logging in with it. Sessions are terminated with `pg_terminate_backend`.
 //!
-//! What the administrative user needs is in docs/guides/postgres.md; [`Provider::preflight`] names what is missing.
+//! docs/guides/postgres.md lists the privileges that the admin user needs; [`Provider::preflight`] reports missing
+//! ones.
 
 mod admin_session;
 mod answer;
@@ -57,7 +58,7 @@ use provider_sdk::{
     preflight::pass,
     provider,
     provider::refuses_any_password,
-    target::{TargetKind, protect_admin, refused},
+    target::{AccountNameError, StrategyError, TargetKind, protect_admin, refused},
 };
 use second_user::RepairMode;
 use session::Connector;
@@ -81,7 +82,7 @@ impl TargetKind for Postgres {
         refused.map_or(Ok(()), |reason| Err(ParamError::invalid("breakGlassRoles", reason)))
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         supports(strategy)
     }
 
@@ -105,7 +106,7 @@ impl TargetKind for Postgres {
         Settings::parse(&target.params).map(|settings| settings.server())
     }
 
-    /// None behind a pooler or another address for consumers, which has to follow a failover by itself.
+    /// Empty if consumers connect through a pooler or another address, which has to follow a failover itself.
     fn standbys(&self, target: &Target) -> Vec<String> {
         let direct =
             Settings::parse(&target.params).ok().filter(|it| it.consumer_endpoint() == it.endpoint());
@@ -130,23 +131,22 @@ impl TargetKind for Postgres {
     }
 }
 
-/// Longest name of a role, in bytes (`NAMEDATALEN - 1`); PostgreSQL would cut a longer one short in silence.
+/// Maximum length of a role name in bytes (`NAMEDATALEN - 1`). PostgreSQL silently truncates longer names.
 const ROLE_BYTES: usize = 63;
 
-/// What is said beside a refused login where Revolve shows a certificate: the server does not say which of the two it refuses.
-const FOREIGN_CERTIFICATE: &str = "where `pg_hba.conf` has `clientcert=verify-full`, a certificate opens the role that it names alone: \
-     let Revolve's machines in by `verify-ca`";
+/// Advice for a refused login when Revolve presents a client certificate. The server does not say whether it rejected
+/// the password or the certificate.
+const FOREIGN_CERTIFICATE: &str = "where `pg_hba.conf` has `clientcert=verify-full`, a certificate is valid only for the role that it names: \
+     use `verify-ca` for Revolve's hosts";
 
-fn supports(strategy: &Strategy) -> Result<(), String> {
+fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::Overlapping { .. } = strategy {
-        let message =
-            "a PostgreSQL role has one password: use single-user, or alternating-users for an overlap";
-        return Err(message.into());
+        return Err(StrategyError::OnePassword { account: "a PostgreSQL role" });
     }
     if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
         && first == second
     {
-        return Err(format!("alternating-users needs two roles, not `{first}` twice"));
+        return Err(StrategyError::SameUserTwice { noun: "roles", name: first.clone() });
     }
     for username in strategy.usernames() {
         check_role(username)?;
@@ -154,59 +154,62 @@ fn supports(strategy: &Strategy) -> Result<(), String> {
     Ok(())
 }
 
-fn check_role(name: &str) -> Result<(), String> {
+fn check_role(name: &str) -> Result<(), AccountNameError> {
     match name.len() {
-        0 => Err("the name of a role is empty".into()),
+        0 => Err(AccountNameError::Empty { noun: "a role" }),
         1..=ROLE_BYTES if !name.contains('\0') => Ok(()),
-        _ => Err(format!("`{name}` cannot be a role: at most {ROLE_BYTES} bytes and no NUL")),
+        _ => Err(AccountNameError::invalid(name, "a role", format!("at most {ROLE_BYTES} bytes and no NUL"))),
     }
 }
 
-/// A PostgreSQL primary with its standbys, or what stands in front of them.
+/// A PostgreSQL primary with its standbys, or a proxy in front of them.
 #[derive(Debug)]
 struct Server {
-    /// For `host`, which is not always the primary.
+    /// Connects to `host`, which is not always the primary.
     connector: Connector,
     admin: Login,
     secrets: SecretPolicy,
-    /// Holds the sessions that the operations of one step share: a login costs more than what is done with it.
+    /// Holds the sessions that the operations of one step share, because logging in costs more than the statements.
     topology: Mutex<Option<Arc<Topology>>>,
 }
 
 impl Server {
-    /// Without its administrative role Revolve could not repair anything. Only a newer password ends one of that role.
-    fn spare_admin(&self, ending: &RetireRequest<'_>) -> Result<(), Fault> {
-        protect_admin(ending, |name| name == self.admin.principal)
+    /// Refuses to retire the admin role's login unless a newer password replaces it. Without that role, Revolve could
+    /// not repair anything.
+    fn spare_admin(&self, request: &RetireRequest<'_>) -> Result<(), Fault> {
+        protect_admin(request, |name| name == self.admin.principal)
     }
 }
 
 #[async_trait]
 impl Provider for Server {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let topology = self.topology(SessionSource::Fresh).await;
         let client = Arc::clone(&topology.primary()?.session);
         let admin = preflight::admin(&client).await?;
-        let mut found = match wanted.strategy {
+        let mut issues = match requirements.strategy {
             None => preflight::of_server(&admin),
-            Some(strategy) => self.look_ahead(topology.primary()?, strategy, &wanted).await?,
+            Some(strategy) => self.look_ahead(topology.primary()?, strategy, &requirements).await?,
         };
-        found.extend(self.topology_problems(&topology)?);
-        found.extend(self.found().await?.unseen().map(PreflightIssue::notice));
-        for role in wanted.break_glass_roles {
-            found.extend(preflight::of_lent(&client, &admin, role).await?);
+        issues.extend(self.topology_problems(&topology)?);
+        issues.extend(self.found().await?.unseen().map(PreflightIssue::notice));
+        for role in requirements.break_glass_roles {
+            issues.extend(preflight::of_lent(&client, &admin, role).await?);
         }
-        Ok(found)
+        Ok(issues)
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        let Some(strategy) = wanted.strategy else { return Ok(()) };
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        let Some(strategy) = requirements.strategy else { return Ok(()) };
         let topology = self.topology(SessionSource::Fresh).await;
-        // The replacement of a revoked login cannot wait for the end of a split brain. It is installed at every primary.
-        if wanted.current.is_some() {
+        // The replacement of a revoked login cannot wait for the end of a split brain. It is installed at every
+        // primary.
+        if requirements.current.is_some() {
             topology.require_one_primary()?;
         }
-        let (found, roles) = self.survey(topology.primary()?, strategy, &wanted, RepairMode::Commit).await?;
-        pass(&found)?;
+        let (issues, roles) =
+            self.survey(topology.primary()?, strategy, &requirements, RepairMode::Commit).await?;
+        pass(&issues)?;
         for role in roles.iter().filter(|role| role.can_login) {
             refuses_any_password(self, &anyone(&role.name)).await?;
         }
@@ -218,16 +221,16 @@ impl Provider for Server {
     }
 
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
-        let is_shown = !self.admin.material.get(CLIENT_CERTIFICATE.name).is_empty();
+        let has_certificate = !self.admin.material.get(CLIENT_CERTIFICATE.name).is_empty();
         let note = provider::verify(self, login).await.map_err(|fault| {
-            let is_refused = is_shown && fault.class == FailureClass::Retryable;
+            let is_refused = has_certificate && fault.class == FailureClass::Retryable;
             if is_refused { fault.advised(FOREIGN_CERTIFICATE) } else { fault }
         })?;
         Ok(Verification { note, places: self.verify_at_standbys(login).await? })
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let InstallRequest { login, needed_until, .. } = *installing;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let InstallRequest { login, needed_until, .. } = *request;
         let form = self.connector.settings().password_form;
         let is_own = login.principal == self.admin.principal;
         let topology = self.topology(SessionSource::Cached).await;
@@ -243,10 +246,10 @@ impl Provider for Server {
         Ok(notes.join("; "))
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        self.spare_admin(ending)?;
-        let username = &ending.login.principal;
-        if ending.survivor.is_some_and(|survivor| survivor.principal == *username) {
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.spare_admin(request)?;
+        let username = &request.login.principal;
+        if request.survivor.is_some_and(|survivor| survivor.principal == *username) {
             return Ok(format!("`{username}` has one password, and it is a newer one"));
         }
         let topology = self.topology(SessionSource::Cached).await;
@@ -258,22 +261,24 @@ impl Provider for Server {
         Ok(notes.join("; "))
     }
 
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        self.spare_admin(ending)?;
-        let name = ending.login.principal.as_str();
-        let cut = self.everywhere(|client| async move { roles::sever(&client, name).await }).await?;
-        let do_others_answer = cut[1..].iter().any(|(_, cut)| cut.is_ok());
-        let mut severed = ClosedSessions::default();
-        for (at, (place, cut)) in cut.into_iter().enumerate() {
-            match cut {
-                Ok(count) => severed.count += count,
-                Err(fault) if at > 0 || (do_others_answer && fault.class == FailureClass::Unreachable) => {
-                    severed.miss(place, &fault);
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.spare_admin(request)?;
+        let name = request.login.principal.as_str();
+        let results = self.everywhere(|client| async move { roles::sever(&client, name).await }).await?;
+        let is_standby_reachable = results[1..].iter().any(|(_, result)| result.is_ok());
+        let mut closed = ClosedSessions::default();
+        for (at, (place, result)) in results.into_iter().enumerate() {
+            match result {
+                Ok(count) => closed.count += count,
+                Err(fault)
+                    if at > 0 || (is_standby_reachable && fault.class == FailureClass::Unreachable) =>
+                {
+                    closed.miss(place, &fault);
                 }
                 Err(fault) => return Err(fault),
             }
         }
-        Ok(severed)
+        Ok(closed)
     }
 
     fn topology(&self) -> Option<&dyn provider_sdk::Topology> {
@@ -300,24 +305,29 @@ impl provider_sdk::Topology for Server {
     }
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
-        let mut seen = self.probe_each(login).await;
-        if let [(place, _)] = &mut seen[..] {
-            // One place alone needs no name.
+        let mut probes = self.probe_each(login).await;
+        if let [(place, _)] = &mut probes[..] {
+            // A target with a single place leaves its name empty.
             place.clear();
         }
-        seen
+        probes
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
         self.probe_consumer_address(login).await
     }
 
-    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
-        self.spare_admin(ending)?;
-        let name = ending.login.principal.as_str();
-        let is_meant = |place: &str| places.iter().any(|it| it == place);
-        let cut = self.at_those(is_meant, |client| async move { roles::sever(&client, name).await }).await?;
-        Ok(cut.into_iter().collect())
+    async fn sever_at(
+        &self,
+        request: &RetireRequest<'_>,
+        places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        self.spare_admin(request)?;
+        let name = request.login.principal.as_str();
+        let is_selected = |place: &str| places.iter().any(|it| it == place);
+        let results =
+            self.at_those(is_selected, |client| async move { roles::sever(&client, name).await }).await?;
+        Ok(results.into_iter().collect())
     }
 }
 
@@ -333,9 +343,9 @@ impl TemporaryUsers for Server {
 
     async fn check_permissions(&self, may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
         let client = self.administer().await?;
-        let mut found = self.plan(&client, may).await?.obstacles;
-        found.extend(counters::Extension::find(&client).await?.advice.map(PreflightIssue::notice));
-        Ok(found)
+        let mut issues = self.plan(&client, may).await?.obstacles;
+        issues.extend(counters::Extension::find(&client).await?.advice.map(PreflightIssue::notice));
+        Ok(issues)
     }
 
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
@@ -361,8 +371,8 @@ impl AccountControl for Server {
 #[async_trait]
 impl Inspector for Server {
     async fn list_sessions(&self) -> Result<Option<Vec<model::watch::Session>>, Fault> {
-        let seen = self.everywhere(|client| async move { survey::sessions(&client).await }).await?;
-        provider::from_all_that_answer(seen.into_iter().map(|(_, seen)| seen)).map(Some)
+        let results = self.everywhere(|client| async move { survey::sessions(&client).await }).await?;
+        provider::from_all_that_answer(results.into_iter().map(|(_, result)| result)).map(Some)
     }
 
     async fn list_rights(&self, names: &BTreeSet<String>) -> Result<Rights, Fault> {
@@ -391,21 +401,22 @@ impl Inspector for Server {
 
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         let name = login.principal.as_str();
-        let mut users = ClientCounts::default();
-        let seen = self.everywhere(|client| async move { usage::watch(&client, name, since).await }).await?;
-        for (at, (_, seen)) in seen.into_iter().enumerate() {
-            match seen {
-                Ok(more) => users.extend(more),
-                // A standby that is down serves nobody either.
+        let mut clients = ClientCounts::default();
+        let results =
+            self.everywhere(|client| async move { usage::watch(&client, name, since).await }).await?;
+        for (at, (_, result)) in results.into_iter().enumerate() {
+            match result {
+                Ok(more) => clients.extend(more),
+                // A standby that is down has no clients.
                 Err(_) if at > 0 => {}
                 Err(fault) => return Err(fault),
             }
         }
-        Ok(users.into())
+        Ok(clients.into())
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        // Sessions are cut at the standbys even while the primary is down.
+        // Sessions are terminated at the standbys even while the primary is down.
         if self.topology(SessionSource::Cached).await.primaries.is_empty() {
             return Ok(Some("no primary was found, so undeclared standbys are not known".to_owned()));
         }
@@ -413,7 +424,7 @@ impl Inspector for Server {
     }
 }
 
-/// A login of a role, for its name.
+/// Returns a login for the role `name` with a random password.
 fn anyone(name: &str) -> Login {
     Login::new(name, Password::generate(&SecretPolicy::default()))
 }
@@ -423,9 +434,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strategies_that_a_role_cannot_serve_are_refused_with_another() {
+    fn unsupported_strategies_and_invalid_role_names_are_rejected() {
         let overlapping = supports(&Strategy::Overlapping { username: "app".into() });
-        assert!(overlapping.unwrap_err().contains("alternating-users"));
+        assert!(overlapping.unwrap_err().to_string().contains("alternating-users"));
         let twice = Strategy::AlternatingUsers { usernames: ["app".into(), "app".into()] };
         assert!(supports(&twice).is_err());
         for bad in ["", "a\0b", &"x".repeat(64)] {

@@ -42,8 +42,8 @@ impl Server {
         Probe::Unknown(fault)
     }
 
-    /// Tries a new login, which the primary accepts, at each server if there are several. Fails while consumers are sent to
-    /// one that has not replayed it.
+    /// Tries a new login, which the primary accepts, at each server if there are several. Fails while consumers are
+    /// sent to one that has not replayed it.
     pub async fn verify_at_standbys(&self, login: &Login) -> Result<Vec<(String, Probe)>, Fault> {
         let settings = self.connector.settings();
         if settings.standbys.is_empty() && !settings.verifies_host() {
@@ -74,19 +74,20 @@ impl Server {
 
     pub async fn probe_consumer_address(&self, login: &Login) -> Option<(String, Probe)> {
         let settings = self.connector.settings();
-        let (place, there) = settings.for_consumers()?;
-        if is_loopback(&there.host) && !is_loopback(&settings.host) {
-            return Some((place, Probe::Unasked("it is on the machine of each consumer".into())));
+        let (place, consumer) = settings.for_consumers()?;
+        if is_loopback(&consumer.host) && !is_loopback(&settings.host) {
+            return Some((place, Probe::Unasked("the address is local to each consumer's host".into())));
         }
-        let is_host = there.endpoint() == settings.endpoint();
-        let own = ClientCertificate::of(&self.admin.material);
-        let connector = match own.and_then(|own| Connector::new(there, own.as_ref())) {
-            Ok(connector) => connector,
-            Err(fault) => return Some((place, Probe::Unknown(fault))),
-        };
+        let is_host = consumer.endpoint() == settings.endpoint();
+        let certificate = ClientCertificate::of(&self.admin.material);
+        let connector =
+            match certificate.and_then(|certificate| Connector::new(consumer, certificate.as_ref())) {
+                Ok(connector) => connector,
+                Err(fault) => return Some((place, Probe::Unknown(fault))),
+            };
         let probe = match connector.probe_for_consumers(login).await {
             // The address may be a load balancer in front of standbys that the target does not declare.
-            (Probe::Refused(why), true) if self.has_lagging_follower().await => Probe::lagging(&why),
+            (Probe::Refused(reason), true) if self.has_lagging_follower().await => Probe::lagging(&reason),
             // After a failover the old primary may never return, and must not hold up new logins.
             (Probe::Unknown(fault), _)
                 if is_host && fault.class == FailureClass::Unreachable && !settings.standbys.is_empty() =>
@@ -101,19 +102,19 @@ impl Server {
     /// A standby has the roles of its primary, so it refuses a valid login only until it has replayed the change.
     async fn await_replay(&self, standby: &Connector, login: &Login) -> Probe {
         let deadline = Instant::now() + REPLAY_WAIT;
-        let why = loop {
+        let reason = loop {
             let probe = standby.probe(login).await;
-            let Probe::Refused(why) = probe else { return probe };
+            let Probe::Refused(reason) = probe else { return probe };
             if Instant::now() > deadline {
-                break why;
+                break reason;
             }
             sleep(POLL_INTERVAL).await;
         };
         let serves_consumers = standby.settings().endpoint() == self.connector.settings().consumer_endpoint();
         if !serves_consumers && self.is_delayed_on_purpose(standby).await {
-            return Probe::Refused(why);
+            return Probe::Refused(reason);
         }
-        Probe::lagging(&why)
+        Probe::lagging(&reason)
     }
 
     /// Some standbys are kept hours behind, to recover from mistakes. Rotations do not wait for them.

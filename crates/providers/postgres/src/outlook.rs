@@ -1,4 +1,4 @@
-//! What would go wrong later, found before anything changes: whether the server takes a new password at all, and what depends on the
+//! Predicts problems before anything changes: whether the server accepts a new password at all, and what depends on the
 //! roles that are to be rotated.
 
 use model::{
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::{admin_session::AdminSession, answer, roles, settings::PasswordForm};
 
-/// Servers that follow this one, or receive tables from it, by a role of a rotation. A new password cuts them off.
+/// Reports standbys and logical subscribers that connect as a rotated role. A new password would lock them out.
 pub async fn followers_by(
     client: &AdminSession,
     strategy: &Strategy,
@@ -26,14 +26,14 @@ pub async fn followers_by(
         .iter()
         .map(|row| {
             let (name, from): (&str, &str) = (row.get(0), row.get(1));
-            let follows = format!("a server at {from} follows this one as `{name}`");
+            let message = format!("a server at {from} replicates from this one as `{name}`");
             if name == changed {
                 PreflightIssue::refused(format!(
-                    "{follows}, and a new password would cut it off: give it a login of its own"
+                    "{message}, and a new password would lock it out: give it a login of its own"
                 ))
             } else {
                 PreflightIssue::notice(format!(
-                    "{follows}: it has to move to the new login as every consumer does"
+                    "{message}: it has to move to the new login as every consumer does"
                 ))
             }
         })
@@ -56,13 +56,13 @@ pub async fn refused_password(
     client.batch_execute("ROLLBACK").await.map_err(|error| answer::unsent(&error))?;
     let Err(error) = tried else { return Ok(None) };
     let fault = roles::refused(&error, login, form);
-    // Somebody else changes the role at this moment, say.
+    // A transient failure, such as a concurrent change to the role, is not an issue.
     Ok((!fault.class.may_pass()).then(|| {
-        PreflightIssue::refused(format!("the server takes no new password for `{name}`: {}", fault.message))
+        PreflightIssue::refused(format!("the server rejects a new password for `{name}`: {}", fault.message))
     }))
 }
 
-/// Whether the login in use ends before the next one has taken its place. A new one is made to last by each rotation.
+/// Reports a current login that may expire before its next rotation. Each rotation extends the new login as needed.
 pub async fn early_end(
     client: &AdminSession,
     name: &str,
@@ -74,15 +74,15 @@ pub async fn early_end(
     let lifetime = i64::try_from(lifetime.0).unwrap_or(i64::MAX);
     let row = client.query_opt(QUERY, &[&name, &lifetime]).await.map_err(|error| answer::unsent(&error))?;
     Ok(row.map(|row| {
-        let end = Time(u64::try_from(row.get::<_, i64>(0)).unwrap_or_default());
+        let expiry = Time(u64::try_from(row.get::<_, i64>(0)).unwrap_or_default());
         PreflightIssue::notice(format!(
-            "the server lets `{name}` in until {end} only, which may be before its next rotation"
+            "the password of `{name}` expires at {expiry}, which may be before its next rotation"
         ))
         .with_fix(format!("ALTER ROLE {} VALID UNTIL 'infinity'", escape_identifier(name)))
     }))
 }
 
-/// Whether the server has room for consumers that open new sessions before they close those of the login in use.
+/// Reports a server with too few free connections for consumers that open new sessions before they close the old ones.
 pub async fn lack_of_room(client: &AdminSession, name: &str) -> Result<Option<PreflightIssue>, Fault> {
     const QUERY: &str = "SELECT current_setting('max_connections')::bigint \
             - current_setting('superuser_reserved_connections')::bigint - count(*), \
@@ -92,7 +92,7 @@ pub async fn lack_of_room(client: &AdminSession, name: &str) -> Result<Option<Pr
     let (free, used): (i64, i64) = (row.get(0), row.get(1));
     Ok((free < used).then(|| {
         PreflightIssue::notice(format!(
-            "`{name}` has {used} sessions, and the server takes {free} more: consumers that open new ones before they close the old \
+            "`{name}` has {used} sessions, and the server accepts only {free} more: consumers that open new ones before they close the old \
              may be refused (`max_connections`)"
         ))
     }))

@@ -1,4 +1,4 @@
-//! Turns `may` into the grants and row policies of one login, and finds what is in the way.
+//! Translates `may` into the grants and row policies of one login, and reports what prevents them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +15,13 @@ use crate::{
     settings::Settings,
 };
 
-/// What gives a login exactly its permissions.
+/// The grants and policies that give a login exactly its permissions.
 #[derive(Default)]
 pub struct Plan {
     pub obstacles: Vec<PreflightIssue>,
-    /// What everybody has beyond the permissions, in words.
+    /// Descriptions of the rights that `PUBLIC` has in addition to the permissions.
     pub beyond: Vec<String>,
-    /// Such as `SELECT ON TABLE "shop"."orders"`. One privilege in each, because each may have another grantor.
+    /// Such as `SELECT ON TABLE "shop"."orders"`. One privilege per entry, because each may have a different grantor.
     grants: BTreeSet<String>,
     /// Tables, and the condition that their rows must meet.
     policies: Vec<(String, String)>,
@@ -39,7 +39,7 @@ pub struct Table {
     is_owned: bool,
     has_row_security: bool,
     columns: Vec<String>,
-    /// The privileges that the administrative user may pass on.
+    /// The privileges that the admin user may grant to others.
     grantable: Vec<String>,
 }
 
@@ -56,17 +56,17 @@ impl Plan {
             plan.limit_rows(client, admin, table, may.rows.get(&table.name)).await?;
         }
         plan.grant_surroundings(client, admin, &tables, may).await?;
-        let open = public::beyond(client, &tables, may).await?;
-        plan.obstacles.extend(open.obstacles);
-        plan.beyond = open.rights;
+        let public_grants = public::beyond(client, &tables, may).await?;
+        plan.obstacles.extend(public_grants.obstacles);
+        plan.beyond = public_grants.rights;
         Ok(plan)
     }
 
-    /// The statements for the login of this name.
+    /// Returns the statements that apply the plan to `login`.
     pub fn statements(&self, login: &str) -> String {
         let user = escape_identifier(login);
         let grants = self.grants.iter().map(|grant| format!("GRANT {grant} TO {user}; "));
-        // The permissive policy opens the rows, the restrictive one keeps the policies for everybody from opening more.
+        // The permissive policy allows the rows. The restrictive one stops policies for `PUBLIC` from allowing more.
         let policies = self.policies.iter().flat_map(|(table, condition)| {
             [("PERMISSIVE", "rows"), ("RESTRICTIVE", "only")].map(|(kind, word)| {
                 let name = escape_identifier(&format!("{word}_{login}"));
@@ -76,7 +76,7 @@ impl Plan {
         grants.chain(policies).collect()
     }
 
-    /// The tables that can be granted. The others become obstacles.
+    /// Returns the tables that can be granted, and records an issue for each of the others.
     async fn find_tables(
         &mut self,
         client: &AdminSession,
@@ -93,10 +93,11 @@ impl Plan {
             WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname || '.' || relname = ANY($1::text[])";
         const ELSEWHERE: &str =
             "SELECT FROM pg_database WHERE datname = $1 AND datname <> current_database()";
-        let (database, theirs) = (&settings.database, &settings.consumer_database);
-        if theirs != database && !query(client, ELSEWHERE, &[theirs]).await?.is_empty() {
+        let (database, consumer_database) = (&settings.database, &settings.consumer_database);
+        if consumer_database != database && !query(client, ELSEWHERE, &[consumer_database]).await?.is_empty()
+        {
             self.obstacles.push(PreflightIssue::refused(format!(
-                "`may` grants in `{database}`, and consumers are sent to `{theirs}`: declare it as the target's `database`"
+                "`may` grants in `{database}`, and consumers are sent to `{consumer_database}`: declare it as the target's `database`"
             )));
             return Ok(Vec::new());
         }
@@ -106,7 +107,7 @@ impl Plan {
         let sensitive = catalog::sensitive(client, &oids).await?;
         for name in names {
             let found: Vec<&Table> = tables.iter().filter(|table| table.name == *name).collect();
-            let obstacle = match found[..] {
+            let issue = match found[..] {
                 [] if name.contains('*') => PreflightIssue::refused(format!(
                     "`{name}` is a pattern, and PostgreSQL grants on single tables: name each one"
                 )),
@@ -117,16 +118,16 @@ impl Plan {
                     "`{name}` is a system catalogue: name tables of an application"
                 )),
                 [table] => match sensitive.get(&table.oid) {
-                    Some(what) => {
-                        PreflightIssue::refused(format!("`{name}` reaches {what}: take it out of `may`"))
+                    Some(exposed) => {
+                        PreflightIssue::refused(format!("`{name}` exposes {exposed}: remove it from `may`"))
                     }
                     None => continue,
                 },
                 _ => PreflightIssue::refused(format!(
-                    "`{name}` fits several tables: name a view without a dot in its name"
+                    "`{name}` matches several tables: name a view without a dot in its name"
                 )),
             };
-            self.obstacles.push(obstacle);
+            self.obstacles.push(issue);
             tables.retain(|table| table.name != *name);
         }
         Ok(tables)
@@ -141,9 +142,9 @@ impl Plan {
                 .push(unmet(format!("`{name}` has no column `{column}`: add it, or correct `may`")));
         }
         if table.kind == "m" && may.write.contains(name) {
-            let what =
-                format!("`{name}` is a materialized view and cannot be written: take it out of `write`");
-            self.obstacles.push(PreflightIssue::refused(what));
+            let message =
+                format!("`{name}` is a materialized view and cannot be written: remove it from `write`");
+            self.obstacles.push(PreflightIssue::refused(message));
         }
         let list = columns.map_or(String::new(), |columns| {
             format!(" ({})", columns.iter().map(|it| escape_identifier(it)).collect::<Vec<_>>().join(", "))
@@ -156,7 +157,8 @@ impl Plan {
         }
     }
 
-    /// Policies bind only where row security is on, and turning it on would hide all rows from the table's other users.
+    /// Plans the row policy for a table. Policies apply only if row security is enabled, and enabling it would hide all
+    /// rows from the table's other users.
     async fn limit_rows(
         &mut self,
         client: &AdminSession,
@@ -168,15 +170,16 @@ impl Plan {
         let Some(rows) = rows else {
             if table.has_row_security {
                 self.obstacles.push(PreflightIssue::notice(format!(
-                    "`{name}` has row security: without `rows` the login has only the rows that a policy gives to everybody"
+                    "`{name}` has row security: without `rows` the login sees only the rows that a policy allows to `PUBLIC`"
                 )));
             }
             return Ok(());
         };
         if !matches!(table.kind.as_str(), "r" | "p") {
-            let what =
-                format!("`{name}` is no table and takes no `rows`: name a view that has only these rows");
-            self.obstacles.push(PreflightIssue::refused(what));
+            let message = format!(
+                "`{name}` is not a table, so `rows` cannot apply to it: name a view that has only these rows"
+            );
+            self.obstacles.push(PreflightIssue::refused(message));
             return Ok(());
         }
         if !table.has_row_security {
@@ -187,7 +190,7 @@ impl Plan {
         }
         if !table.is_owned {
             self.obstacles.push(PreflightIssue::missing(
-                format!("`rows` needs a policy on `{name}`, which only its owner can make: let `{admin}` act as `{owner}`, or name a view"),
+                format!("`rows` needs a policy on `{name}`, which only its owner can create: let `{admin}` act as `{owner}`, or name a view"),
                 format!("GRANT {} TO {}", escape_identifier(owner), escape_identifier(admin)),
             ));
         }
@@ -198,11 +201,11 @@ impl Plan {
         if table.is_owned && rows.keys().all(|column| table.columns.contains(column)) {
             match client.prepare(&format!("SELECT FROM {quoted} WHERE {condition}")).await {
                 Err(error) if answer::is_unfit_value(&error) => {
-                    let why = answer::unsent(&error).message;
+                    let reason = answer::unsent(&error).message;
                     self.obstacles
-                        .push(PreflightIssue::refused(format!("`rows` does not fit `{name}`: {why}")));
+                        .push(PreflightIssue::refused(format!("`rows` is invalid for `{name}`: {reason}")));
                 }
-                // The missing right on the schema has an obstacle of its own.
+                // A missing privilege on the schema is reported separately.
                 Err(error) if answer::is_denied(&error) => {}
                 prepared => drop(prepared.map_err(|error| answer::unsent(&error))?),
             }
@@ -211,7 +214,8 @@ impl Plan {
         Ok(())
     }
 
-    /// The database, the schemas, and the sequences behind the defaults of written tables, unless everybody has them.
+    /// Grants the database, the schemas, and the sequences in the column defaults of written tables, unless `PUBLIC`
+    /// already has them.
     async fn grant_surroundings(
         &mut self,
         client: &AdminSession,
@@ -245,7 +249,7 @@ impl Plan {
                 Some(false) => self.obstacles.push(not_grantable(admin, &grant)),
                 // Only the administrative user needs this one, to name the sequence.
                 None => self.obstacles.push(PreflightIssue::missing(
-                    format!("`{admin}` lacks {grant}, where a sequence is"),
+                    format!("`{admin}` lacks {grant}, which contains a required sequence"),
                     format!("GRANT {grant} TO {}", escape_identifier(admin)),
                 )),
             }
@@ -272,7 +276,7 @@ impl Table {
     }
 }
 
-/// What the login gets on a table. Deleting takes whole rows, so it does not go with `columns`.
+/// Returns the privileges that the login gets on a table. `DELETE` removes whole rows, so `columns` excludes it.
 pub fn privileges(may: &Permissions, table: &str) -> Vec<&'static str> {
     let (reads, writes) = (may.read.contains(table), may.write.contains(table));
     let deletes = writes && !may.columns.contains_key(table);
@@ -280,33 +284,33 @@ pub fn privileges(may: &Permissions, table: &str) -> Vec<&'static str> {
     all.into_iter().filter_map(|(privilege, is_given)| is_given.then_some(privilege)).collect()
 }
 
-/// What cannot be said in SQL at all.
+/// Reports permissions that cannot be expressed in SQL.
 fn malformed(may: &Permissions) -> Vec<PreflightIssue> {
     let tables = may.read.iter().chain(&may.write);
     let values = may.rows.values().flatten().flat_map(|(column, value)| [column, value]);
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     if tables.chain(may.columns.values().flatten()).chain(values).any(|text| text.contains('\0')) {
-        found.push(PreflightIssue::refused(
-            "PostgreSQL takes no NUL in a name or a value: take it out of `may`",
+        issues.push(PreflightIssue::refused(
+            "PostgreSQL does not allow NUL in a name or a value: remove it from `may`",
         ));
     }
     let columns = may.columns.iter().map(|(table, columns)| (table, columns.is_empty()));
     for (table, is_empty) in columns.chain(may.rows.iter().map(|(table, rows)| (table, rows.is_empty()))) {
         if is_empty || privileges(may, table).is_empty() {
-            found.push(PreflightIssue::refused(format!(
-                "the limit on `{table}` needs a column, and the table in `read` or `write`"
+            issues.push(PreflightIssue::refused(format!(
+                "the limit on `{table}` needs at least one column, and the table must be in `read` or `write`"
             )));
         }
     }
-    found
+    issues
 }
 
 fn not_grantable(admin: &str, grant: &str) -> PreflightIssue {
-    let mend = format!("GRANT {grant} TO {} WITH GRANT OPTION", escape_identifier(admin));
-    PreflightIssue::missing(format!("`{admin}` may not grant {grant}"), mend)
+    let fix = format!("GRANT {grant} TO {} WITH GRANT OPTION", escape_identifier(admin));
+    PreflightIssue::missing(format!("`{admin}` may not grant {grant}"), fix)
 }
 
-/// Something is missing, and no one statement mends it.
-fn unmet(what: String) -> PreflightIssue {
-    PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") }
+/// Returns a blocking issue that no single statement fixes.
+fn unmet(message: String) -> PreflightIssue {
+    PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") }
 }

@@ -5,15 +5,15 @@ use provider_sdk::{Fault, PreflightIssue};
 
 use crate::{admin_session::AdminSession, answer};
 
-/// From this version on, changing a role takes ADMIN OPTION on it beside CREATEROLE.
+/// From this version on, altering a role needs ADMIN OPTION on it in addition to CREATEROLE.
 const ADMIN_OPTION_SINCE: i32 = 160_000;
 /// Roles with access to the server's host.
 const MACHINE_ROLES: [&str; 3] =
     ["pg_execute_server_program", "pg_read_server_files", "pg_write_server_files"];
-/// Roles that reach every table there is, the system's own too.
+/// Roles with access to every table, including the system catalogues.
 const DATA_ROLES: [&str; 2] = ["pg_read_all_data", "pg_write_all_data"];
 
-/// The server, and what the administrative user may do everywhere.
+/// The admin user's server-wide privileges, and the server's version and settings.
 pub struct Admin {
     name: String,
     superuser: bool,
@@ -35,16 +35,16 @@ pub struct Role {
     connection_limit: i32,
     administered: bool,
     usable: bool,
-    /// The databases that it may connect to.
+    /// The databases that the role may connect to.
     databases: Vec<String>,
 }
 
 impl Admin {
-    /// What the administrative user needs to rotate a role that somebody else has created.
+    /// Returns the grant that the admin user needs to rotate a role that another user has created.
     pub fn grant_for_new_role(&self, role: &str) -> Option<String> {
-        let (own, role) = (escape_identifier(&self.name), escape_identifier(role));
+        let (admin, role) = (escape_identifier(&self.name), escape_identifier(role));
         (!self.superuser && self.server >= ADMIN_OPTION_SINCE)
-            .then(|| format!("GRANT {role} TO {own} WITH ADMIN OPTION"))
+            .then(|| format!("GRANT {role} TO {admin} WITH ADMIN OPTION"))
     }
 }
 
@@ -87,7 +87,7 @@ pub async fn role(client: &AdminSession, name: &str) -> Result<Option<Role>, Fau
     }))
 }
 
-/// The database in which logins are verified: that of the consumers, unless only a pooler knows it by that name.
+/// Returns the database in which logins are verified: the consumers', unless that name is only an alias at a pooler.
 pub async fn login_database(client: &AdminSession, consumer_database: &str) -> Result<String, Fault> {
     const QUERY: &str =
         "SELECT coalesce((SELECT datname FROM pg_database WHERE datname = $1), current_database())::text";
@@ -95,38 +95,38 @@ pub async fn login_database(client: &AdminSession, consumer_database: &str) -> R
     Ok(row.map_err(|error| answer::unsent(&error))?.get(0))
 }
 
-/// What is worth knowing of the server.
+/// Returns notices about the server's configuration.
 pub fn of_server(admin: &Admin) -> Vec<PreflightIssue> {
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     if admin.md5 {
-        found.push(PreflightIssue::notice(
-            "the server is set to md5 passwords, and new ones are stored so: move its clients to SCRAM",
+        issues.push(PreflightIssue::notice(
+            "the server is set to md5 passwords, so new ones are stored as md5: move its clients to SCRAM",
         ));
     }
-    found
+    issues
 }
 
-/// What keeps the administrative user from changing a role and cutting its sessions, and the role from using `database`.
+/// Checks that the admin user can alter a role and terminate its sessions, and that the role can connect to `database`.
 pub fn of_rotated(admin: &Admin, name: &str, role: Option<&Role>, database: &str) -> Vec<PreflightIssue> {
     let Some(role) = role else { return vec![missing_role(name)] };
-    let mut found = may_change(admin, role);
+    let mut issues = may_change(admin, role);
     let quoted = escape_identifier(name);
     if !role.databases.iter().any(|it| it == database) {
-        found.push(PreflightIssue::missing(
+        issues.push(PreflightIssue::missing(
             format!("`{name}` may not connect to the database `{database}` of this target"),
             format!("GRANT CONNECT ON DATABASE {} TO {quoted}", escape_identifier(database)),
         ));
     }
     if role.connection_limit == 0 {
-        let what = format!("`{name}` may have no connection at all");
-        found.push(PreflightIssue::missing(what, format!("ALTER ROLE {quoted} CONNECTION LIMIT -1")));
+        let message = format!("`{name}` has a connection limit of 0");
+        issues.push(PreflightIssue::missing(message, format!("ALTER ROLE {quoted} CONNECTION LIMIT -1")));
     }
-    found
+    issues
 }
 
 fn missing_role(name: &str) -> PreflightIssue {
-    let what = format!("role `{name}` does not exist: create it with its grants first");
-    PreflightIssue::missing(what, format!("CREATE ROLE {} LOGIN", escape_identifier(name)))
+    let message = format!("role `{name}` does not exist: create it with its grants first");
+    PreflightIssue::missing(message, format!("CREATE ROLE {} LOGIN", escape_identifier(name)))
 }
 
 pub fn may_change(admin: &Admin, role: &Role) -> Vec<PreflightIssue> {
@@ -134,32 +134,37 @@ pub fn may_change(admin: &Admin, role: &Role) -> Vec<PreflightIssue> {
     if admin.superuser || admin.name == role.name {
         return Vec::new();
     }
-    let (own, other) = (escape_identifier(&admin.name), escape_identifier(&role.name));
-    let mut found = Vec::new();
-    let mut lacks = |what: &str, grant: String| {
-        found
-            .push(PreflightIssue::missing(format!("`{}` may not {what} `{}`", admin.name, role.name), grant));
+    let (admin_role, target_role) = (escape_identifier(&admin.name), escape_identifier(&role.name));
+    let mut issues = Vec::new();
+    let mut lacks = |action: &str, grant: String| {
+        issues.push(PreflightIssue::missing(
+            format!("`{}` may not {action} `{}`", admin.name, role.name),
+            grant,
+        ));
     };
     if role.superuser {
-        lacks("change the superuser", format!("ALTER ROLE {own} SUPERUSER"));
+        lacks("change the superuser", format!("ALTER ROLE {admin_role} SUPERUSER"));
     } else if role.replication && admin.server < ADMIN_OPTION_SINCE {
-        lacks("change, before PostgreSQL 16, the replication role", format!("ALTER ROLE {own} SUPERUSER"));
+        lacks(
+            "change (before PostgreSQL 16) the replication role",
+            format!("ALTER ROLE {admin_role} SUPERUSER"),
+        );
     }
     if !admin.create_role {
-        lacks("change", format!("ALTER ROLE {own} CREATEROLE"));
+        lacks("change", format!("ALTER ROLE {admin_role} CREATEROLE"));
     }
     if admin.server >= ADMIN_OPTION_SINCE && !role.administered {
-        lacks("change", format!("GRANT {other} TO {own} WITH ADMIN OPTION"));
+        lacks("change", format!("GRANT {target_role} TO {admin_role} WITH ADMIN OPTION"));
     }
     // In PostgreSQL 16 a role's admin may also use it, unless that was revoked.
     let usable = role.usable || (admin.server >= ADMIN_OPTION_SINCE && !role.administered);
     if !admin.signal && !usable {
-        lacks("cut the sessions of", format!("GRANT pg_signal_backend TO {own}"));
+        lacks("terminate the sessions of", format!("GRANT pg_signal_backend TO {admin_role}"));
     }
     if !admin.stats && !usable {
-        lacks("see the sessions of", format!("GRANT pg_read_all_stats TO {own}"));
+        lacks("see the sessions of", format!("GRANT pg_read_all_stats TO {admin_role}"));
     }
-    found
+    issues
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
@@ -174,64 +179,70 @@ pub async fn of_lent(client: &AdminSession, admin: &Admin, name: &str) -> Result
     // A superuser is a member of every role.
     if role.superuser || role.create_role {
         return Ok(vec![PreflightIssue::refused(format!(
-            "`{name}` may make logins that outlive a grant: break-glass does not hand it out"
+            "`{name}` can create logins that outlive a grant, so it is not allowed for break-glass"
         ))]);
     }
-    let machine: Vec<&str> = MACHINE_ROLES.to_vec();
-    let rows = client.query(POWERS, &[&name, &machine]).await.map_err(|error| answer::unsent(&error))?;
-    let mut found: Vec<PreflightIssue> =
+    let host_roles: Vec<&str> = MACHINE_ROLES.to_vec();
+    let rows = client.query(POWERS, &[&name, &host_roles]).await.map_err(|error| answer::unsent(&error))?;
+    let mut issues: Vec<PreflightIssue> =
         rows.iter().map(|row| PreflightIssue::refused(too_much(name, row.get(0)))).collect();
     const REACH: &str = "SELECT wide.rolname::text FROM pg_roles AS wide, pg_roles AS lent \
         WHERE lent.rolname = $1 AND wide.rolname = ANY($2) AND pg_has_role(lent.oid, wide.oid, 'MEMBER')";
-    let wide: Vec<&str> = DATA_ROLES.to_vec();
-    let rows = client.query(REACH, &[&name, &wide]).await.map_err(|error| answer::unsent(&error))?;
-    found.extend(rows.iter().map(|row| {
-        let power: String = row.get(0);
-        let how = if power == name { String::new() } else { format!(" by `{power}`") };
+    let data_roles: Vec<&str> = DATA_ROLES.to_vec();
+    let rows = client.query(REACH, &[&name, &data_roles]).await.map_err(|error| answer::unsent(&error))?;
+    issues.extend(rows.iter().map(|row| {
+        let data_role: String = row.get(0);
+        let via = if data_role == name { String::new() } else { format!(" through `{data_role}`") };
         PreflightIssue::notice(format!(
-            "`{name}` reaches every table{how}, the password hashes of all logins among them: the role of one application does not"
+            "`{name}` can access every table{via}, including the password hashes of all logins: prefer the role of a single application"
         ))
     }));
-    found.extend(of_temporary(admin, "break-glass"));
+    issues.extend(of_temporary(admin, "break-glass"));
     if !admin.superuser && admin.server >= ADMIN_OPTION_SINCE && !role.administered {
-        let (own, other) = (escape_identifier(&admin.name), escape_identifier(name));
-        let what = format!("`{}` may not hand out `{name}`", admin.name);
-        found.push(PreflightIssue::missing(what, format!("GRANT {other} TO {own} WITH ADMIN OPTION")));
+        let (admin_role, target_role) = (escape_identifier(&admin.name), escape_identifier(name));
+        let message = format!("`{}` may not grant `{name}`", admin.name);
+        issues.push(PreflightIssue::missing(
+            message,
+            format!("GRANT {target_role} TO {admin_role} WITH ADMIN OPTION"),
+        ));
     }
-    Ok(found)
+    Ok(issues)
 }
 
-/// What keeps the administrative user from making and ending the temporary roles of `purpose`.
+/// Checks that the admin user can create temporary roles and terminate their sessions. `purpose` names the feature in
+/// messages.
 pub fn of_temporary(admin: &Admin, purpose: &str) -> Vec<PreflightIssue> {
-    let own = escape_identifier(&admin.name);
+    let admin_role = escape_identifier(&admin.name);
     let needs = [
-        (admin.create_role, "make the roles", format!("ALTER ROLE {own} CREATEROLE")),
-        (admin.signal, "end the sessions", format!("GRANT pg_signal_backend TO {own}")),
-        (admin.stats, "see the sessions", format!("GRANT pg_read_all_stats TO {own}")),
+        (admin.create_role, "create the roles", format!("ALTER ROLE {admin_role} CREATEROLE")),
+        (admin.signal, "terminate the sessions", format!("GRANT pg_signal_backend TO {admin_role}")),
+        (admin.stats, "see the sessions", format!("GRANT pg_read_all_stats TO {admin_role}")),
     ];
     let unmet = needs.into_iter().filter(|(is_met, ..)| !is_met && !admin.superuser);
     unmet
-        .map(|(_, what, mend)| {
-            PreflightIssue::missing(format!("`{}` may not {what} of {purpose}", admin.name), mend)
+        .map(|(_, action, fix)| {
+            PreflightIssue::missing(format!("`{}` may not {action} of {purpose}", admin.name), fix)
         })
         .collect()
 }
 
-/// Whether a role is refused for break-glass by its name alone, and why.
+/// Returns the reason if the name alone rules a role out for break-glass.
 pub fn refused_by_name(name: &str, admin: &str) -> Option<String> {
     (name == admin || MACHINE_ROLES.contains(&name)).then(|| too_much(name, name))
 }
 
-fn too_much(lent: &str, power: &str) -> String {
-    let how = if MACHINE_ROLES.contains(&power) {
-        "gives the machine under the server away"
+fn too_much(role: &str, privileged_role: &str) -> String {
+    let risk = if MACHINE_ROLES.contains(&privileged_role) {
+        "gives access to the server's host"
     } else {
-        "may make logins that outlive a grant"
+        "can create logins that outlive a grant"
     };
-    if lent == power {
-        format!("`{lent}` {how}: break-glass does not hand it out")
+    if role == privileged_role {
+        format!("`{role}` {risk}, so it is not allowed for break-glass")
     } else {
-        format!("`{lent}` is a member of `{power}`, which {how}: break-glass does not hand it out")
+        format!(
+            "`{role}` is a member of `{privileged_role}`, which {risk}, so it is not allowed for break-glass"
+        )
     }
 }
 
@@ -240,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_gives_revolve_or_the_machine_away_is_not_lent() {
+    fn admin_and_host_access_roles_are_not_allowed_for_break_glass() {
         assert!(refused_by_name("revolve", "revolve").is_some());
         assert!(refused_by_name("pg_execute_server_program", "revolve").is_some());
         assert_eq!(refused_by_name("orders", "revolve"), None);

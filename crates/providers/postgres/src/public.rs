@@ -1,4 +1,5 @@
-//! Finds what `PUBLIC` gives a login beyond its permissions. It cannot be taken from one role, and Revolve changes nobody else's rights.
+//! Finds the rights that `PUBLIC` gives a login beyond its permissions. They cannot be revoked from a single role, and
+//! Revolve does not change the rights of other roles.
 
 use model::resource::permissions::Permissions;
 use provider_sdk::{Fault, IssueSeverity, PreflightIssue};
@@ -10,37 +11,37 @@ use crate::{
     permissions::{Table, privileges},
 };
 
-/// Most rights that get an obstacle of their own.
+/// Maximum number of rights that are reported individually.
 const SHOWN: usize = 20;
 
 pub struct Beyond {
     /// Such as `TEMPORARY ON DATABASE shop`.
     pub rights: Vec<String>,
-    /// They block where a right undoes a limit of the permissions, or reaches password hashes or files.
+    /// An issue is blocking if the right defeats a limit in the permissions, or exposes password hashes or files.
     pub obstacles: Vec<PreflightIssue>,
 }
 
-/// A right of everybody, and why no login is made while it stands, if so.
+/// A right of `PUBLIC`, and the reason if it prevents a login from being created.
 type Open = (String, Option<String>);
 
 pub async fn beyond(client: &AdminSession, tables: &[Table], may: &Permissions) -> Result<Beyond, Fault> {
     let schemas: Vec<u32> = tables.iter().map(|table| table.schema).collect();
-    let mut open = on_relations(client, tables, &schemas, may).await?;
-    open.extend(on_the_rest(client, &schemas).await?);
-    open.sort_by_key(|(_, harm)| harm.is_none());
-    let obstacle = |(right, harm): &Open| PreflightIssue {
-        severity: if harm.is_some() { IssueSeverity::Missing } else { IssueSeverity::Notice },
-        message: format!("everybody has {right}, {}", harm.as_deref().unwrap_or("so the login has it too")),
+    let mut public_rights = on_relations(client, tables, &schemas, may).await?;
+    public_rights.extend(on_the_rest(client, &schemas).await?);
+    public_rights.sort_by_key(|(_, risk)| risk.is_none());
+    let to_issue = |(right, risk): &Open| PreflightIssue {
+        severity: if risk.is_some() { IssueSeverity::Missing } else { IssueSeverity::Notice },
+        message: format!("`PUBLIC` has {right}, {}", risk.as_deref().unwrap_or("so the login has it too")),
         fix: Some(format!("REVOKE {right} FROM PUBLIC")),
     };
-    let mut obstacles: Vec<PreflightIssue> = open.iter().take(SHOWN).map(obstacle).collect();
-    if open.len() > SHOWN {
-        let more = open.len() - SHOWN;
-        obstacles.push(PreflightIssue::notice(format!(
-            "everybody has {more} more rights: revoke these to see them"
+    let mut issues: Vec<PreflightIssue> = public_rights.iter().take(SHOWN).map(to_issue).collect();
+    if public_rights.len() > SHOWN {
+        let more = public_rights.len() - SHOWN;
+        issues.push(PreflightIssue::notice(format!(
+            "`PUBLIC` has {more} more rights: revoke these to see them"
         )));
     }
-    Ok(Beyond { rights: open.into_iter().map(|(right, _)| right).collect(), obstacles })
+    Ok(Beyond { rights: public_rights.into_iter().map(|(right, _)| right).collect(), obstacles: issues })
 }
 
 async fn on_relations(
@@ -67,28 +68,29 @@ async fn on_relations(
     let rows = query(client, &text, &[&schemas, &named]).await?;
     let oids: Vec<u32> = rows.iter().map(|row| row.get(0)).collect();
     let sensitive = catalog::sensitive(client, &oids).await?;
-    let mut open = Vec::new();
+    let mut public_rights = Vec::new();
     for row in rows {
         let (oid, column, privilege): (u32, Option<&str>, &str) = (row.get(0), row.get(1), row.get(2));
         let root: Option<u32> = row.get(4);
-        let harm = if let Some(Table { name, oid: own, .. }) = tables.iter().find(|it| Some(it.oid) == root) {
-            let fits_columns =
-                may.columns.get(name).is_none_or(|only| column.is_some_and(|it| only.contains(it)));
-            // The policies of a table do not bind those who name its partitions.
-            let fits_rows = *own == oid || !may.rows.contains_key(name);
-            if fits_columns && fits_rows && privileges(may, name).contains(&privilege) {
-                continue;
-            }
-            Some(format!("which is more than `may` allows on `{name}`"))
-        } else {
-            sensitive.get(&oid).map(|what| format!("which reaches {what}"))
-        };
-        open.push((row.get(3), harm));
+        let risk =
+            if let Some(Table { name, oid: table_oid, .. }) = tables.iter().find(|it| Some(it.oid) == root) {
+                let fits_columns =
+                    may.columns.get(name).is_none_or(|only| column.is_some_and(|it| only.contains(it)));
+                // A table's policies do not apply to queries that name its partitions directly.
+                let fits_rows = *table_oid == oid || !may.rows.contains_key(name);
+                if fits_columns && fits_rows && privileges(may, name).contains(&privilege) {
+                    continue;
+                }
+                Some(format!("which is more than `may` allows on `{name}`"))
+            } else {
+                sensitive.get(&oid).map(|exposed| format!("which exposes {exposed}"))
+            };
+        public_rights.push((row.get(3), risk));
     }
-    Ok(open)
+    Ok(public_rights)
 }
 
-/// Functions with their owner's rights, schemas, databases and foreign servers.
+/// Returns the rights of `PUBLIC` on `SECURITY DEFINER` functions, schemas, databases and foreign servers.
 async fn on_the_rest(client: &AdminSession, schemas: &[u32]) -> Result<Vec<Open>, Fault> {
     let text = format!(
         "SELECT format('EXECUTE ON ROUTINE %s', oid::regprocedure), {IS_SENSITIVE_ROUTINE} FROM pg_proc AS routine \
@@ -107,6 +109,6 @@ async fn on_the_rest(client: &AdminSession, schemas: &[u32]) -> Result<Vec<Open>
             WHERE has_foreign_data_wrapper_privilege('public', oid, 'USAGE') \
          ORDER BY 1"
     );
-    let harm = |is_sensitive: bool| is_sensitive.then(|| "which reaches password hashes or files".to_owned());
-    Ok(query(client, &text, &[&schemas]).await?.iter().map(|row| (row.get(0), harm(row.get(1)))).collect())
+    let risk = |is_sensitive: bool| is_sensitive.then(|| "which exposes password hashes or files".to_owned());
+    Ok(query(client, &text, &[&schemas]).await?.iter().map(|row| (row.get(0), risk(row.get(1)))).collect())
 }

@@ -1,4 +1,4 @@
-//! The instances of an Aurora cluster.
+//! Lists the instances of an Amazon Aurora cluster.
 
 use provider_sdk::Fault;
 

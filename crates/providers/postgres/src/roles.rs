@@ -19,10 +19,10 @@ const EMPTY_LOOKS: u32 = 3;
 
 /// How long a role change waits for a lock before inspecting its holders.
 const LOCK_PATIENCE: Duration = Duration::from_millis(500);
-/// How often it is tried while they are cut off.
+/// Maximum attempts at a role change, with the lock holders terminated between attempts.
 const LOCK_TRIES: u32 = 10;
 
-/// Gives a role its password, and lets it log in. Where its password ends before `needed_until`, it ends then.
+/// Sets a role's password and allows it to log in. If the password would expire before `needed_until`, extends it.
 pub async fn install(
     client: &AdminSession,
     login: &Login,
@@ -34,24 +34,24 @@ pub async fn install(
         WHERE rolname = $1 AND isfinite(rolvaliduntil)";
     let name = &login.principal;
     let role = role(name)?;
-    let ends = client.query_opt(ENDS, &[name]).await.map_err(|error| answer::unsent(&error))?;
-    let too_early = |ends: i64| ends < i64::try_from(needed_until.0).unwrap_or(i64::MAX);
-    let renewed = ends.is_some_and(|row| too_early(row.get(0)));
+    let expiry = client.query_opt(ENDS, &[name]).await.map_err(|error| answer::unsent(&error))?;
+    let too_early = |expiry: i64| expiry < i64::try_from(needed_until.0).unwrap_or(i64::MAX);
+    let renewed = expiry.is_some_and(|row| too_early(row.get(0)));
     let until = if renewed {
         format!(" VALID UNTIL {}", escape_literal(&needed_until.to_string()))
     } else {
         String::new()
     };
-    let (password, stored) = stored(client, login, form).await?;
+    let (password, format_note) = stored(client, login, form).await?;
     // From PostgreSQL 16 on, a role may change its own password but not its attributes.
     let enable = if is_own { "" } else { " LOGIN" };
     let statement = Zeroizing::new(format!("ALTER ROLE {role}{enable} PASSWORD {}{until}", *password));
     client.batch_execute(&statement).await.map_err(|error| refused(&error, login, form))?;
-    let ends = if renewed { format!(", valid until {needed_until}") } else { String::new() };
-    Ok(format!("`{name}` has a new password{stored}{ends}"))
+    let expiry_note = if renewed { format!(", valid until {needed_until}") } else { String::new() };
+    Ok(format!("`{name}` has a new password{format_note}{expiry_note}"))
 }
 
-/// Why the server did not take a new password.
+/// Classifies the server's rejection of a new password, and redacts the password.
 pub fn refused(error: &tokio_postgres::Error, login: &Login, form: PasswordForm) -> Fault {
     if answer::is_unknown_role(error) {
         let name = &login.principal;
@@ -60,37 +60,43 @@ pub fn refused(error: &tokio_postgres::Error, login: &Login, form: PasswordForm)
     let mut fault = answer::sent(error);
     fault.message = fault.message.replace(login.password(), "…");
     if form == PasswordForm::Hashed && answer::may_want_plain(error) {
-        return fault.advised("where the server takes no hashed password, declare `password_form: plain`");
+        return fault
+            .advised("if the server does not accept hashed passwords, declare `password_form: plain`");
     }
     fault
 }
 
-/// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so nobody
-/// can delay it.
+/// Removes a role's password and its right to log in. Terminates any session whose open transaction blocks that, so no
+/// client can delay it.
 pub async fn retire(client: &AdminSession, username: &str) -> Result<String, Fault> {
     let statement = format!("ALTER ROLE {} NOLOGIN PASSWORD NULL", role(username)?);
-    let patience = format!("SET lock_timeout = {}", LOCK_PATIENCE.as_millis());
-    client.batch_execute(&patience).await.map_err(|error| answer::unsent(&error))?;
-    let mut cut = 0;
+    let set_timeout = format!("SET lock_timeout = {}", LOCK_PATIENCE.as_millis());
+    client.batch_execute(&set_timeout).await.map_err(|error| answer::unsent(&error))?;
+    let mut terminated = 0;
     for _ in 0..LOCK_TRIES {
         match client.batch_execute(&statement).await {
-            Ok(()) if cut == 0 => return Ok(format!("`{username}` has no password and may not log in")),
+            Ok(()) if terminated == 0 => {
+                return Ok(format!("`{username}` has no password and may not log in"));
+            }
             Ok(()) => {
                 return Ok(format!(
-                    "`{username}` has no password and may not log in; {cut} sessions that kept it locked were cut"
+                    "`{username}` has no password and may not log in; {terminated} sessions that kept it locked were terminated"
                 ));
             }
             Err(error) if answer::is_unknown_role(&error) => {
                 return Ok(format!("there is no role `{username}`"));
             }
-            Err(error) if answer::is_locked(&error) => cut += cut_lockers(client, username).await?,
+            Err(error) if answer::is_locked(&error) => terminated += cut_lockers(client, username).await?,
             Err(error) => return Err(answer::sent(&error)),
         }
     }
-    Err(Fault::retryable(format!("others keep `{username}` locked, and are back as soon as they are cut")))
+    Err(Fault::retryable(format!(
+        "other sessions keep `{username}` locked, and reconnect as soon as they are terminated"
+    )))
 }
 
-/// Closes the sessions that hold a change of roles open for longer than a moment, or belong to the role.
+/// Terminates the sessions with an uncommitted change to any role, if their transaction is older than 400 ms or they
+/// belong to `username`.
 async fn cut_lockers(client: &AdminSession, username: &str) -> Result<u64, Fault> {
     const LOCKERS: &str = "SELECT DISTINCT session.pid, session.usename::text FROM pg_locks AS held \
         JOIN pg_stat_activity AS session USING (pid) \
@@ -99,44 +105,44 @@ async fn cut_lockers(client: &AdminSession, username: &str) -> Result<u64, Fault
             AND (session.usename = $1 OR session.xact_start IS NULL \
                 OR session.xact_start < clock_timestamp() - interval '400 ms')";
     let lockers = client.query(LOCKERS, &[&username]).await.map_err(|error| answer::unsent(&error))?;
-    let mut cut = 0;
+    let mut terminated = 0;
     for locker in &lockers {
         let (pid, user): (i32, Option<String>) = (locker.get(0), locker.get(1));
         client.query("SELECT pg_terminate_backend($1)", &[&pid]).await.map_err(|error| {
-            let user = user.as_deref().unwrap_or("somebody");
-            answer::unsent(&error)
-                .retried()
-                .within(&format!("session {pid} of `{user}` keeps `{username}` locked, and cannot be cut"))
+            let user = user.as_deref().unwrap_or("unknown");
+            answer::unsent(&error).retried().within(&format!(
+                "session {pid} of `{user}` keeps `{username}` locked, and cannot be terminated"
+            ))
         })?;
-        cut += 1;
+        terminated += 1;
     }
-    Ok(cut)
+    Ok(terminated)
 }
 
-/// Closes the sessions of a role that were opened before this moment, and returns once none is left.
+/// Terminates the sessions of a role that were opened before this call, and returns once none is left.
 ///
-/// A session opened with an old password began before the password changed, so before this call: none is missed. The moment
-/// also keeps sessions that come back with a new password from being cut again and again.
+/// A session that used an old password began before the password changed, and so before this call: none is missed. The
+/// cutoff also spares clients that reconnect with a new password.
 pub async fn sever(client: &AdminSession, username: &str) -> Result<u64, Fault> {
     const NOW: &str = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
-    // Where a session's start is hidden from us it may be an old one.
+    // A session whose start time is hidden from the admin user may be an old one.
     const CUT: &str = "SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
         WHERE usename = $1 AND pid <> pg_backend_pid() AND (backend_start IS NULL \
             OR backend_start < timestamptz 'epoch' + $2::bigint * interval '1 microsecond')";
 
     let now = client.query_one(NOW, &[]).await.map_err(|error| answer::unsent(&error))?;
     let before: i64 = now.get(0);
-    let mut seen = BTreeSet::<i32>::new();
-    let mut empty_looks = 0;
-    while empty_looks < EMPTY_LOOKS {
+    let mut terminated = BTreeSet::<i32>::new();
+    let mut empty_polls = 0;
+    while empty_polls < EMPTY_LOOKS {
         let rows = client.query(CUT, &[&username, &before]).await.map_err(|error| answer::sent(&error))?;
-        empty_looks = if rows.is_empty() { empty_looks + 1 } else { 0 };
-        seen.extend(rows.iter().map(|row| row.get::<_, i32>(0)));
-        if empty_looks < EMPTY_LOOKS {
+        empty_polls = if rows.is_empty() { empty_polls + 1 } else { 0 };
+        terminated.extend(rows.iter().map(|row| row.get::<_, i32>(0)));
+        if empty_polls < EMPTY_LOOKS {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
-    Ok(u64::try_from(seen.len()).unwrap_or(u64::MAX))
+    Ok(u64::try_from(terminated.len()).unwrap_or(u64::MAX))
 }
 
 pub fn role(name: &str) -> Result<String, Fault> {
@@ -144,8 +150,8 @@ pub fn role(name: &str) -> Result<String, Fault> {
     Ok(escape_identifier(name))
 }
 
-/// The password as the server is given it, as a literal, and what is to be said of that. A verifier (RFC 5803) is computed here:
-/// from it one cannot log in.
+/// Returns the password in the given form as an SQL literal, and a remark for the step's note. The hashed form
+/// (RFC 5803) is computed here and cannot be used to log in.
 pub async fn stored(
     client: &AdminSession,
     login: &Login,
@@ -159,12 +165,12 @@ pub async fn stored(
         return Ok((Zeroizing::new(escape_literal(password)), ""));
     }
     let row = client.query_one(HOW, &[]).await.map_err(|error| answer::unsent(&error))?;
-    // A client that knows md5 alone goes on logging in.
-    let (hash, said) = if row.get(0) {
-        (md5(password.as_bytes(), &login.principal), ", stored as md5 as the server is set to")
+    // Follows the server's setting, so that clients which support only md5 can still log in.
+    let (hash, note) = if row.get(0) {
+        (md5(password.as_bytes(), &login.principal), ", stored as md5 to match the server's setting")
     } else {
         let iterations = u32::try_from(row.get::<_, i32>(1)).ok().and_then(NonZeroU32::new);
         (verifier::scram(password, iterations.unwrap_or(verifier::ITERATIONS)), "")
     };
-    Ok((Zeroizing::new(escape_literal(&hash)), said))
+    Ok((Zeroizing::new(escape_literal(&hash)), note))
 }

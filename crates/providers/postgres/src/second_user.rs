@@ -1,7 +1,7 @@
 //! Checks that the next of two alternating users gives the application everything that the current one does.
 //!
-//! A difference blocks a rotation only if the application would lose something by it. What it would lose later, at a migration or
-//! on the way back, is a notice.
+//! A difference blocks a rotation only if the application would lose access because of it. A loss that would come
+//! later, at a migration or when rotating back, is only a notice.
 
 mod hba;
 mod objects;
@@ -14,7 +14,7 @@ use provider_sdk::{Fault, IssueSeverity, PreflightIssue, network::MANAGE_SECOND_
 
 use crate::{Server, admin_session::AdminSession, preflight, topology::Primary};
 
-/// How many databases are inspected, each with a few logins.
+/// Maximum number of databases to inspect. Each takes a few logins.
 const MAX_DATABASES: usize = 32;
 
 /// Whether a managed second user is repaired, or the repair is only tried and rolled back.
@@ -32,7 +32,7 @@ pub struct UserPair<'a> {
     pub usernames: &'a [String; 2],
     /// The user that the application has now. Unknown before the first rotation and after a revocation.
     pub current: Option<&'a str>,
-    /// Where logins are verified.
+    /// The database in which logins are verified.
     pub database: &'a str,
 }
 
@@ -69,13 +69,13 @@ impl UserPair<'_> {
             }
         }
         let Some(second) = second else { return Ok(vec![self.missing_second(&first)]) };
-        let mut found = self.check_second().await?;
+        let mut issues = self.check_second().await?;
         for difference in self.compare(&first, &second).await? {
-            if !found.iter().any(|known| is_covered(known, &difference)) {
-                found.push(difference);
+            if !issues.iter().any(|reported| is_covered(reported, &difference)) {
+                issues.push(difference);
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 
     fn session(&self) -> &AdminSession {
@@ -96,12 +96,14 @@ impl UserPair<'_> {
         let second = &self.usernames[1];
         let mut statements = repair::statements(first, second, None);
         statements.extend(self.admin.grant_for_new_role(second));
-        let what = format!("role `{second}` does not exist: create it with the rights of `{}`", first.name);
-        let what = if self.is_managed() { what } else { format!("{what} ({MANAGE_SECOND_USER_HINT})") };
-        PreflightIssue::missing(what, statements.join("; "))
+        let message =
+            format!("role `{second}` does not exist: create it with the rights of `{}`", first.name);
+        let message =
+            if self.is_managed() { message } else { format!("{message} ({MANAGE_SECOND_USER_HINT})") };
+        PreflightIssue::missing(message, statements.join("; "))
     }
 
-    /// What a check reports while a repair is pending.
+    /// Returns the issues that a check reports while a repair is pending.
     async fn predict(
         &self,
         first: &RoleProfile,
@@ -136,42 +138,42 @@ impl UserPair<'_> {
         let (databases, skipped) = self.databases_of(next.from);
         let shared = objects::shared_role(self.session(), first, second, self.database).await?;
 
-        let mut found = roles::check(self.session(), next, &databases).await?;
-        found.extend(roles::check_settings(next));
-        // A managed second user follows the first, so returning to the first loses nothing that was meant to be there.
+        let mut issues = roles::check(self.session(), next, &databases).await?;
+        issues.extend(roles::check_settings(next));
+        // A managed second user mirrors the first, so switching back to the first loses nothing that was intended.
         if self.is_managed() && (is_second_in_use || self.current.is_none()) {
-            found = found.into_iter().map(as_notice).collect();
+            issues = issues.into_iter().map(as_notice).collect();
         }
         let mut lost = roles::check_connect(next);
         lost.extend(objects::check(self, next, &databases, &shared).await?);
         if self.current.is_some() {
-            found.append(&mut lost);
+            issues.append(&mut lost);
         }
         let repairable = !self.is_managed() && !is_second_in_use;
-        if let Some(blocking) = found.iter_mut().find(|it| repairable && it.severity > IssueSeverity::Notice)
+        if let Some(blocking) = issues.iter_mut().find(|it| repairable && it.severity > IssueSeverity::Notice)
         {
             blocking.message = format!("{} ({MANAGE_SECOND_USER_HINT})", blocking.message);
         }
         let rejected = hba::check(self, next, &databases).await?;
         if self.current.is_some() {
-            found.extend(rejected);
+            issues.extend(rejected);
         } else {
             lost.extend(rejected);
         }
         // Without a current login there is no application to protect, and a revoked login must get its replacement.
-        found.extend(lost.into_iter().map(as_notice));
+        issues.extend(lost.into_iter().map(as_notice));
 
         let databases = self.databases_of(back.from).0;
         let differences = roles::check(self.session(), back, &databases).await?;
         let is_strict = self.current.is_none() && !self.is_managed();
-        found.extend(differences.into_iter().map(|it| if is_strict { it } else { as_notice(it) }));
-        found.extend(objects::check(self, back, &databases, &shared).await?.into_iter().map(as_notice));
-        found.extend([first, second].into_iter().flat_map(objects::left_behind));
-        found.extend(skipped);
-        Ok(found)
+        issues.extend(differences.into_iter().map(|it| if is_strict { it } else { as_notice(it) }));
+        issues.extend(objects::check(self, back, &databases, &shared).await?.into_iter().map(as_notice));
+        issues.extend([first, second].into_iter().flat_map(objects::left_behind));
+        issues.extend(skipped);
+        Ok(issues)
     }
 
-    /// The databases that a user's application needs, and a notice if there are too many to inspect.
+    /// Returns the databases that a user's application needs, and a notice if there are too many to inspect.
     fn databases_of(&self, user: &RoleProfile) -> (Vec<String>, Option<PreflightIssue>) {
         let mut used = vec![self.database.to_owned()];
         for (name, access) in &user.databases {
@@ -191,14 +193,14 @@ impl UserPair<'_> {
     }
 }
 
-/// Whether `known` makes `other` redundant. Some statements have to be run again in each database, so those stay.
-fn is_covered(known: &PreflightIssue, other: &PreflightIssue) -> bool {
+/// Whether `reported` makes `other` redundant. Some fixes have to be run in each database, so those are kept.
+fn is_covered(reported: &PreflightIssue, other: &PreflightIssue) -> bool {
     let is_global = |fix: &String| fix.starts_with("GRANT CONNECT") || fix.starts_with("ALTER ROLE");
-    known.severity >= other.severity
-        && known.fix == other.fix
-        && (known.message == other.message || other.fix.as_ref().is_some_and(is_global))
+    reported.severity >= other.severity
+        && reported.fix == other.fix
+        && (reported.message == other.message || other.fix.as_ref().is_some_and(is_global))
 }
 
-fn as_notice(obstacle: PreflightIssue) -> PreflightIssue {
-    PreflightIssue { severity: IssueSeverity::Notice, ..obstacle }
+fn as_notice(issue: PreflightIssue) -> PreflightIssue {
+    PreflightIssue { severity: IssueSeverity::Notice, ..issue }
 }

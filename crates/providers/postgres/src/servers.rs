@@ -21,14 +21,14 @@ use crate::{
     topology::{SessionSource, Topology},
 };
 
-const UNDECLARED: &str = "it follows, and is not named in `standbys`";
+const UNDECLARED: &str = "this standby is not listed in `standbys`";
 
 /// Standbys that the target does not declare.
 #[derive(Default)]
 pub struct DiscoveredStandbys {
-    /// Those where Revolve may log in.
+    /// The standbys where Revolve may log in.
     open: Vec<Connector>,
-    /// What is known of the address of the others.
+    /// The other standbys, by their address as far as it is known.
     closed: BTreeSet<String>,
 }
 
@@ -36,7 +36,7 @@ pub struct DiscoveredStandbys {
 #[derive(Default)]
 struct Followers {
     addresses: Vec<Option<IpAddr>>,
-    /// Names of the readers of Amazon Aurora, which show no address.
+    /// Names of Amazon Aurora readers, which report no address.
     readers: Vec<String>,
 }
 
@@ -46,7 +46,7 @@ impl DiscoveredStandbys {
         let places: Vec<&str> = self.closed.iter().map(String::as_str).collect();
         (!places.is_empty()).then(|| {
             format!(
-                "servers that follow this one are not named in `standbys`, and sessions there are not cut: {}",
+                "some standbys are not listed in `standbys`, so sessions there are not terminated: {}",
                 places.join(", ")
             )
         })
@@ -54,15 +54,15 @@ impl DiscoveredStandbys {
 }
 
 impl Server {
-    /// Those that follow the primary and are not declared.
+    /// Discovers the standbys of the primary that are not declared.
     pub async fn found(&self) -> Result<DiscoveredStandbys, Fault> {
         let topology = self.topology(SessionSource::Cached).await;
         let followers = followers(&topology.primary()?.session).await?;
         Ok(undeclared(&topology, followers).await)
     }
 
-    /// Acts at each server with a session of the administrative user, at all of them at the same time: one that is down
-    /// holds up no other. The first is the primary or, if none was found, a server that failed to respond.
+    /// Runs `act` with an admin session at every server concurrently, so a server that is down does not delay the
+    /// others. The first result is the primary's or, if none was found, that of a server that failed to respond.
     pub async fn everywhere<T, F>(
         &self,
         act: impl Fn(Arc<AdminSession>) -> F + Sync,
@@ -74,10 +74,10 @@ impl Server {
         self.at_those(|_| true, act).await
     }
 
-    /// The same at the servers that are `meant`, by their names.
+    /// Like [`Self::everywhere`], but only at the servers whose place name passes `is_selected`.
     pub async fn at_those<T, F>(
         &self,
-        meant: impl Fn(&str) -> bool + Sync,
+        is_selected: impl Fn(&str) -> bool + Sync,
         act: impl Fn(Arc<AdminSession>) -> F + Sync,
     ) -> Result<Vec<(String, Result<T, Fault>)>, Fault>
     where
@@ -97,7 +97,7 @@ impl Server {
                 servers.push((server, None));
             }
         }
-        servers.retain(|(server, _)| meant(&server.place()));
+        servers.retain(|(server, _)| is_selected(&server.place()));
         let act = &act;
         let acts = servers.into_iter().map(|(server, session)| async move {
             let session = match session {
@@ -116,42 +116,45 @@ impl Server {
     /// Tries the login at each server. Waits for an unreachable standby only if it is declared.
     pub async fn probe_each(&self, login: &Login) -> Vec<(String, Probe)> {
         let declared = self.declared().into_iter();
-        let mut seen =
+        let mut probes =
             join_all(declared.map(|server| async move { (server.place(), server.probe(login).await) })).await;
-        if seen.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_))) {
-            return seen;
+        if probes.iter().all(|(_, probe)| matches!(probe, Probe::Unknown(_))) {
+            return probes;
         }
         for server in self.topology(SessionSource::Cached).await.servers() {
-            if !seen.iter().any(|(place, _)| *place == server.place()) {
-                seen.push((server.place(), server.probe(login).await));
+            if !probes.iter().any(|(place, _)| *place == server.place()) {
+                probes.push((server.place(), server.probe(login).await));
             }
         }
-        let found = match self.found().await {
-            Ok(found) => found,
+        let discovered = match self.found().await {
+            Ok(discovered) => discovered,
             Err(fault) => {
-                tracing::debug!(%fault, "who follows this server is not known");
-                return seen;
+                tracing::debug!(%fault, "failed to list the standbys of the server");
+                return probes;
             }
         };
-        let open = found.open.iter().map(|server| async move {
+        let open = discovered.open.iter().map(|server| async move {
             let mut probe = server.probe(login).await;
             if let Probe::Unknown(fault) = probe {
                 probe = Probe::Unasked(format!("{UNDECLARED}: {fault}"));
             }
             (server.place(), probe)
         });
-        seen.extend(join_all(open).await);
-        seen.extend(found.closed.into_iter().map(|place| (place, Probe::Unasked(UNDECLARED.to_owned()))));
-        seen
+        probes.extend(join_all(open).await);
+        probes.extend(
+            discovered.closed.into_iter().map(|place| (place, Probe::Unasked(UNDECLARED.to_owned()))),
+        );
+        probes
     }
 
-    /// Each server and the address for consumers, with what is in the way there. Those that follow a standby are found as well.
+    /// Lists each server and the consumers' address, with the reason if one is unavailable. Cascading standbys are
+    /// included.
     pub async fn list_places(&self) -> Result<Vec<Place>, Fault> {
         let server = |name, hindrance| Place { name, kind: PlaceKind::Server, hindrance };
-        let asked = self.everywhere(|client| async move { followers(&client).await }).await?;
+        let results = self.everywhere(|client| async move { followers(&client).await }).await?;
         let (mut places, mut followers) = (Vec::new(), Followers::default());
-        for (name, asked) in asked {
-            let hindrance = match asked {
+        for (name, result) in results {
+            let hindrance = match result {
                 Ok(more) => {
                     followers.addresses.extend(more.addresses);
                     followers.readers.extend(more.readers);
@@ -166,9 +169,10 @@ impl Server {
         closed.extend(open.iter().map(Connector::place));
         closed.retain(|name| !places.iter().any(|place| place.name == *name));
         places.extend(closed.into_iter().map(|name| server(name, Some(UNDECLARED.to_owned()))));
-        if let Some((name, there)) = self.connector.settings().for_consumers() {
-            let reached = reach(&there.endpoint(), there.connect_timeout).await;
-            places.push(Place { name, kind: PlaceKind::ForConsumers, hindrance: reached.err() });
+        if let Some((name, consumer)) = self.connector.settings().for_consumers() {
+            let reached = reach(&consumer.endpoint(), consumer.connect_timeout).await;
+            let hindrance = reached.err().map(|error| error.to_string());
+            places.push(Place { name, kind: PlaceKind::ForConsumers, hindrance });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
     }
@@ -179,10 +183,10 @@ async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStan
     let primary = &servers[0];
     let settings = primary.settings();
     let known: Vec<Endpoint> = servers.iter().map(|server| server.settings().endpoint()).collect();
-    let mut found = DiscoveredStandbys::default();
+    let mut discovered = DiscoveredStandbys::default();
     let mut add = |host: Option<String>, known_as| match host.filter(|_| settings.verifies_host()) {
-        Some(host) => found.open.push(primary.at(&Endpoint { host, port: settings.port })),
-        None => drop(found.closed.insert(known_as)),
+        Some(host) => discovered.open.push(primary.at(&Endpoint { host, port: settings.port })),
+        None => drop(discovered.closed.insert(known_as)),
     };
     for reader in followers.readers {
         let host =
@@ -191,18 +195,19 @@ async fn undeclared(topology: &Topology, followers: Followers) -> DiscoveredStan
             add(host, reader);
         }
     }
-    let strangers = strangers(settings, &known[1..], followers.addresses).await;
+    let unmatched = strangers(settings, &known[1..], followers.addresses).await;
     // A standby on the same host must use another port.
-    let own = if strangers.is_empty() { Vec::new() } else { addresses(&known[0], settings).await };
-    for address in strangers {
+    let primary_addresses =
+        if unmatched.is_empty() { Vec::new() } else { addresses(&known[0], settings).await };
+    for address in unmatched {
         let known_as = address.map_or("an address that is not shown".to_owned(), |it| it.to_string());
-        add(address.filter(|it| !own.contains(it)).map(|it| it.to_string()), known_as);
+        add(address.filter(|it| !primary_addresses.contains(it)).map(|it| it.to_string()), known_as);
     }
-    found
+    discovered
 }
 
 async fn followers(client: &AdminSession) -> Result<Followers, Fault> {
-    // What receives a backup, the log alone or single tables is no server where these roles log in.
+    // Skips clients that receive only a backup, the WAL or single tables: these roles do not log in there.
     const QUERY: &str = "SELECT ARRAY(SELECT host(client_addr) FROM pg_stat_replication AS follower \
             WHERE (state IS NULL OR (state <> 'backup' AND replay_lsn IS NOT NULL)) AND NOT EXISTS \
                 (SELECT FROM pg_replication_slots WHERE active_pid = follower.pid AND slot_type = 'logical'))";
@@ -213,28 +218,28 @@ async fn followers(client: &AdminSession) -> Result<Followers, Fault> {
     Ok(Followers { addresses, readers })
 }
 
-/// The addresses that match no declared server. NAT may rewrite addresses, so as many as are declared are assumed to be
-/// those.
+/// Returns the replication addresses that match no declared standby. NAT may rewrite addresses, so they are assumed to
+/// be the declared standbys unless there are more of them.
 async fn strangers(
     settings: &Settings,
     standbys: &[Endpoint],
-    mut following: Vec<Option<IpAddr>>,
+    mut connected: Vec<Option<IpAddr>>,
 ) -> Vec<Option<IpAddr>> {
-    if following.len() <= standbys.len() {
+    if connected.len() <= standbys.len() {
         return Vec::new();
     }
     let mut unmatched = 0;
     for standby in standbys {
         let declared = addresses(standby, settings).await;
-        match following.iter().position(|one| one.is_some_and(|one| declared.contains(&one))) {
-            Some(at) => drop(following.swap_remove(at)),
+        match connected.iter().position(|one| one.is_some_and(|one| declared.contains(&one))) {
+            Some(at) => drop(connected.swap_remove(at)),
             None => unmatched += 1,
         }
     }
-    if following.len() <= unmatched { Vec::new() } else { following }
+    if connected.len() <= unmatched { Vec::new() } else { connected }
 }
 
-/// The addresses that a name leads to; `None` if it leads nowhere.
+/// Resolves the host name. Returns an empty list if that fails.
 async fn addresses(server: &Endpoint, settings: &Settings) -> Vec<IpAddr> {
     let resolved = timeout(settings.connect_timeout, lookup_host((server.host.as_str(), server.port))).await;
     match resolved {
@@ -248,22 +253,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_server_that_nobody_has_declared_is_a_stranger() {
+    async fn only_undeclared_standbys_are_unmatched() {
         let given = [("host", "127.0.0.1"), ("admin_user", "r"), ("standbys", "127.0.0.2,127.0.0.3:7")];
         let given = given.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let settings = Settings::parse(&given).unwrap();
         let address = |last: u8| Some(IpAddr::from([127, 0, 0, last]));
-        for (following, strange) in [
+        for (following, expected) in [
             (vec![address(2), address(3)], vec![]),
             (vec![address(2), address(4), address(3)], vec![address(4)]),
-            // Two that are declared may show other addresses from there.
+            // The primary may see the two declared standbys under other addresses.
             (vec![address(8), address(9)], vec![]),
             (vec![address(2), address(9)], vec![]),
             (vec![address(2), address(3), None], vec![None]),
         ] {
             assert_eq!(
                 strangers(&settings, &settings.standbys, following.clone()).await,
-                strange,
+                expected,
                 "{following:?}"
             );
         }

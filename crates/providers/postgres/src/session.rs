@@ -15,7 +15,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::{admin_session::AdminSession, answer, settings::Settings};
 
-/// How sessions show in `pg_stat_activity`.
+/// The `application_name` of Revolve's sessions in `pg_stat_activity`.
 pub const APPLICATION: &str = "revolve";
 
 /// Opens sessions at one server.
@@ -26,22 +26,22 @@ pub struct Connector {
 }
 
 enum NoSession {
-    /// The server's answer, or what went wrong on the way to it.
+    /// An error from the server, or from the connection to it.
     Error(tokio_postgres::Error),
-    /// There was no answer in time.
+    /// The server did not respond in time.
     Silence,
     /// The host name does not resolve.
     Unresolved(io::Error),
 }
 
 impl Connector {
-    /// A connector to the server that `settings` describe, which is shown `own` where it asks for a certificate.
-    pub fn new(settings: Settings, own: Option<&ClientCertificate<'_>>) -> Result<Self, Fault> {
-        let config = settings.tls.client_config(own)?;
+    /// Creates a connector that presents `certificate` if the server requests a client certificate.
+    pub fn new(settings: Settings, certificate: Option<&ClientCertificate<'_>>) -> Result<Self, Fault> {
+        let config = settings.tls.client_config(certificate)?;
         Ok(Self { settings, tls: config.map(MakeRustlsConnect::new) })
     }
 
-    /// The same for another server, which is spoken to in the same way.
+    /// Returns a connector with the same settings for another server.
     pub fn at(&self, server: &Endpoint) -> Self {
         let (host, port) = (server.host.clone(), server.port);
         Self {
@@ -58,12 +58,12 @@ impl Connector {
         self.settings.endpoint().to_string()
     }
 
-    /// A session of the administrative user, in the target's database or another.
+    /// Opens an admin session in `database`, which defaults to the target's.
     pub async fn administer(&self, admin: &Login, database: Option<&str>) -> Result<AdminSession, Fault> {
-        let client = self.open(admin, database).await.map_err(|none| {
-            match none {
+        let client = self.open(admin, database).await.map_err(|failure| {
+            match failure {
                 NoSession::Error(error) => answer::admin_refused(&error, &admin.principal),
-                silent @ (NoSession::Silence | NoSession::Unresolved(_)) => self.silent(&silent),
+                other @ (NoSession::Silence | NoSession::Unresolved(_)) => self.silent(&other),
             }
             .within(&self.place())
         })?;
@@ -72,8 +72,8 @@ impl Connector {
         Ok(AdminSession::new(client))
     }
 
-    /// Tries a login in the consumers' database. The target's own is the fallback, because the consumers' may be an alias at
-    /// a pooler, or closed to this node.
+    /// Tries a login in the consumers' database. The target's own is the fallback, because the consumers' may be an
+    /// alias at a pooler, or closed to this node.
     pub async fn probe(&self, login: &Login) -> Probe {
         let Settings { database, consumer_database, .. } = &self.settings;
         if consumer_database != database && !login.principal.starts_with(TEMPORARY_PREFIX) {
@@ -89,8 +89,8 @@ impl Connector {
         self.judge(self.open(login, Some(database)).await, answer::login_refused).await
     }
 
-    /// The same where consumers connect: a pooler says in words of its own that it refuses a login. Also returns whether
-    /// PostgreSQL itself has refused it.
+    /// Tries a login at the consumers' address, where a pooler may refuse it with its own error messages. Also returns
+    /// whether the refusal came from PostgreSQL itself.
     pub async fn probe_for_consumers(&self, login: &Login) -> (Probe, bool) {
         let opened = self.open(login, None).await;
         let is_postgres = matches!(&opened, Err(NoSession::Error(error)) if answer::is_from_postgres(error));
@@ -101,7 +101,7 @@ impl Connector {
     async fn judge(
         &self,
         opened: Result<Client, NoSession>,
-        refused: fn(&tokio_postgres::Error) -> Probe,
+        classify: fn(&tokio_postgres::Error) -> Probe,
     ) -> Probe {
         match opened {
             Ok(client) => {
@@ -111,12 +111,12 @@ impl Connector {
                     Ok(Err(_)) | Err(_) => Probe::Admitted("no row could be read".into()),
                 }
             }
-            Err(NoSession::Error(error)) => refused(&error),
-            Err(silent) => Probe::Unknown(self.silent(&silent)),
+            Err(NoSession::Error(error)) => classify(&error),
+            Err(other) => Probe::Unknown(self.silent(&other)),
         }
     }
 
-    /// A new session. Each address of the host is tried until a server answers: what it says counts, whatever the others would.
+    /// Opens a session. Tries each address of the host until a server responds, and takes that response as final.
     async fn open(&self, login: &Login, database: Option<&str>) -> Result<Client, NoSession> {
         let settings = &self.settings;
         let resolved =
@@ -125,17 +125,17 @@ impl Connector {
             Ok(found) => found.map_err(NoSession::Unresolved)?,
             Err(_) => return Err(NoSession::Silence),
         };
-        let mut none = NoSession::Unresolved(io::Error::other("the name has no address"));
+        let mut failure = NoSession::Unresolved(io::Error::other("the name has no address"));
         for address in addresses {
             match self.open_at(address.ip(), login, database).await {
                 Ok(client) => return Ok(client),
                 Err(NoSession::Error(error)) if answer::is_from_server(&error) => {
                     return Err(NoSession::Error(error));
                 }
-                Err(other) => none = other,
+                Err(other) => failure = other,
             }
         }
-        Err(none)
+        Err(failure)
     }
 
     async fn open_at(
@@ -156,7 +156,8 @@ impl Connector {
             .application_name(APPLICATION)
             .connect_timeout(settings.connect_timeout)
             .ssl_mode(if self.tls.is_some() { SslMode::Require } else { SslMode::Disable });
-        // The certificate is not verified, so SCRAM channel binding (RFC 5929) has to show that the server holds its key.
+        // The certificate is not verified, so SCRAM channel binding (RFC 5929) has to show that the server holds its
+        // key.
         if settings.tls.mode == TlsMode::Require {
             config.channel_binding(ChannelBinding::Require);
         }
@@ -170,7 +171,8 @@ impl Connector {
     /// Statements that override the user's own session settings, so those cannot affect what follows.
     pub fn setup(&self) -> String {
         let timeout = self.settings.statement_timeout.as_millis();
-        // An acknowledged change must outlive a crash of the server. Compiling a query of the catalogue takes longer than running it.
+        // An acknowledged change must survive a server crash. JIT-compiling a catalogue query is slower than running
+        // it.
         format!(
             "SET search_path = pg_catalog; SET jit = off; SET statement_timeout = {timeout}; SET lock_timeout = {timeout}; \
              SELECT set_config('synchronous_commit', 'on', false) \
@@ -178,13 +180,13 @@ impl Connector {
         )
     }
 
-    fn silent(&self, none: &NoSession) -> Fault {
-        Fault::unreachable(match none {
+    fn silent(&self, failure: &NoSession) -> Fault {
+        Fault::unreachable(match failure {
             NoSession::Unresolved(error) => {
-                format!("the host `{}` is not found: {error}", self.settings.host)
+                format!("failed to resolve the host `{}`: {error}", self.settings.host)
             }
             NoSession::Error(_) | NoSession::Silence => {
-                format!("no answer within {} ms", self.settings.connect_timeout.as_millis())
+                format!("no response within {} ms", self.settings.connect_timeout.as_millis())
             }
         })
     }
@@ -204,7 +206,7 @@ where
     <T::TlsConnect as tokio_postgres::tls::TlsConnect<Socket>>::Future: Send,
 {
     let (client, connection) = config.connect(tls).await?;
-    // It ends with its client; its error reaches the client's pending call as well.
+    // The task ends when the client is dropped. The client's pending call also receives any connection error.
     tokio::spawn(async { drop(connection.await) });
     Ok(client)
 }

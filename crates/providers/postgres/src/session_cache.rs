@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::{admin_session::AdminSession, settings::Settings};
 
-/// How long a session waits for the next step.
+/// How long an idle session stays cached for the next step.
 const KEPT_FOR: Duration = Duration::from_secs(1);
 /// Timeout of the health check.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -33,25 +33,25 @@ fn kept() -> MutexGuard<'static, Vec<CachedSession>> {
     KEPT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A session that was opened with the same settings by the same login, and still answers. What the step before has set for itself is
-/// set back by `setup`.
+/// Takes a cached session that was opened with the same settings and login, and still responds. Running `setup` resets
+/// the session settings that the previous step changed.
 pub(super) async fn take(settings: &Settings, admin: &Login, setup: &str) -> Option<AdminSession> {
     loop {
-        let found = {
-            let mut kept = kept();
+        let session = {
+            let mut cache = kept();
             let is_same = |it: &CachedSession| {
                 it.until > Instant::now()
                     && it.settings == *settings
                     && it.user == admin.principal
                     && it.password.expose_secret() == admin.password()
             };
-            let fitting = kept.iter().enumerate().filter(|(_, it)| is_same(it));
-            // A new process of the server has to read the catalogue first, so the session that has done most goes first.
-            let (at, _) = fitting.max_by_key(|(_, it)| it.client.prepared_count())?;
-            kept.swap_remove(at).client
+            let matching = cache.iter().enumerate().filter(|(_, it)| is_same(it));
+            // A new backend process has to read the catalogue first, so prefer the session that has been used most.
+            let (at, _) = matching.max_by_key(|(_, it)| it.client.prepared_count())?;
+            cache.swap_remove(at).client
         };
-        if matches!(timeout(ANSWERS_WITHIN, found.batch_execute(setup)).await, Ok(Ok(()))) {
-            return Some(found);
+        if matches!(timeout(ANSWERS_WITHIN, session.batch_execute(setup)).await, Ok(Ok(()))) {
+            return Some(session);
         }
     }
 }

@@ -65,7 +65,7 @@ pub(super) static DESCRIPTION: Description = Description {
             "TLS mode for testing a new login at the consumers' address; defaults to `tls`",
         ),
         MANAGE_SECOND_USER,
-        // Enough to keep a server busy, and few enough to leave its other clients their connections.
+        // Enough to keep a server busy without using up the connections of its other clients.
         Param::default(
             "max_connections",
             Form::Count(100),
@@ -85,9 +85,9 @@ pub(super) static DESCRIPTION: Description = Description {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PasswordForm {
-    /// As a verifier, computed here: from it one cannot log in.
+    /// A verifier that is computed here and cannot be used to log in.
     Hashed,
-    /// As it is: some services check passwords themselves and take nothing else.
+    /// The plaintext password, for services that check passwords themselves and accept nothing else.
     Plain,
 }
 
@@ -100,9 +100,9 @@ pub struct Settings {
     pub tls: Tls,
     pub connect_timeout: Duration,
     pub statement_timeout: Duration,
-    /// Servers that follow this one, on which logins have to be refused and sessions cut as well.
+    /// The standbys, where old logins must also be refused and sessions terminated.
     pub standbys: Vec<Endpoint>,
-    /// Where consumers connect, when that is not where Revolve does.
+    /// The host that consumers connect to, if it differs from `host`.
     pub consumer_host: Option<String>,
     pub consumer_port: u16,
     pub consumer_database: String,
@@ -118,13 +118,13 @@ impl Settings {
         let host = params.required("host")?;
         check_host("host", host)?;
         let admin_user = params.required("admin_user")?;
-        crate::check_role(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
+        crate::check_role(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
         let tls = Tls::read(params, host)?;
         let password_form = match params.word("password_form")? {
             Some("plain") if !tls.is_enabled() && !is_loopback(host) => {
                 return Err(ParamError::invalid(
                     "password_form",
-                    "`plain` needs `tls`: anyone could read it",
+                    "`plain` needs `tls`, or the password would be sent unencrypted",
                 ));
             }
             Some("plain") => PasswordForm::Plain,
@@ -136,7 +136,7 @@ impl Settings {
         if let Some(host) = &consumer_host {
             check_host("consumer_host", host)?;
         }
-        // The steps read it, for every kind of target.
+        // Only validated here. The rotation steps read it, for every kind of target.
         params.word("consumer_auth")?;
         let consumer_tls = TlsMode::read(params, "consumer_tls")?.or(TlsMode::read(params, TLS.name)?);
         let consumer_tls =
@@ -166,17 +166,18 @@ impl Settings {
         })
     }
 
-    /// Where consumers connect.
+    /// Returns the address that consumers connect to.
     #[must_use]
     pub fn address(&self) -> Address {
         let host = self.consumer_host.as_ref().unwrap_or(&self.host);
         address(host, self.consumer_port, &self.consumer_database)
     }
 
-    /// Where consumers connect, by name and as a server of its own; `None` if that is the server itself.
+    /// Returns the place name of the consumers' address and the settings to connect there, or `None` if consumers
+    /// connect to the server itself.
     #[must_use]
     pub fn for_consumers(&self) -> Option<(String, Self)> {
-        let there = Self {
+        let consumer = Self {
             host: self.consumer_host.as_ref().unwrap_or(&self.host).clone(),
             port: self.consumer_port,
             database: self.consumer_database.clone(),
@@ -184,11 +185,11 @@ impl Settings {
             standbys: Vec::new(),
             ..self.clone()
         };
-        let place = there.endpoint().to_string();
-        match (there.endpoint() == self.endpoint(), there.database == self.database) {
+        let place = consumer.endpoint().to_string();
+        match (consumer.endpoint() == self.endpoint(), consumer.database == self.database) {
             (true, true) => None,
-            (true, false) => Some((format!("{place}/{}", there.database), there)),
-            (false, _) => Some((place, there)),
+            (true, false) => Some((format!("{place}/{}", consumer.database), consumer)),
+            (false, _) => Some((place, consumer)),
         }
     }
 
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_loopback_host_is_spoken_to_in_the_clear_unasked() {
+    fn tls_is_disabled_by_default_only_for_loopback_hosts() {
         for (host, tls) in [
             ("localhost", TlsMode::Disable),
             ("127.0.0.1", TlsMode::Disable),
@@ -240,14 +241,14 @@ mod tests {
         ] {
             assert_eq!(parse(&[("host", host), ("admin_user", "r")]).unwrap().tls.mode, tls, "{host}");
         }
-        let asked = parse(&[("host", "db"), ("admin_user", "r"), ("tls", "disable")]).unwrap();
-        assert_eq!(asked.tls.mode, TlsMode::Disable);
+        let explicit = parse(&[("host", "db"), ("admin_user", "r"), ("tls", "disable")]).unwrap();
+        assert_eq!(explicit.tls.mode, TlsMode::Disable);
         let own = parse(&[("host", "localhost"), ("admin_user", "r"), ("ca_file", "/ca.pem")]).unwrap();
         assert_eq!(own.tls.mode, TlsMode::VerifyFull);
     }
 
     #[test]
-    fn standbys_are_named_with_their_ports_and_consumers_may_be_sent_elsewhere() {
+    fn standbys_and_the_consumer_address_are_parsed_with_their_ports() {
         let all = parse(&[
             ("host", "db"),
             ("admin_user", "r"),
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_tried_for_consumers_only_where_they_are_sent_elsewhere() {
+    fn consumer_address_is_probed_only_if_it_differs_from_the_server() {
         let tried = |pairs: &[_]| {
             let given =
                 [("host", "db"), ("admin_user", "r")].iter().chain(pairs).copied().collect::<Vec<_>>();
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_refused_when_it_is_declared() {
+    fn invalid_parameters_are_rejected() {
         for (name, value) in [
             ("host", "/run/postgresql"),
             ("host", "a,b"),

@@ -1,5 +1,5 @@
-//! Finds the tables in the text of a statement. It knows little grammar: every name that it cannot place is a possible table, so
-//! a mistake costs certainty and hides nothing.
+//! Finds the tables in the text of a statement. The parser knows little grammar: it treats every name that it cannot
+//! classify as a possible table, so a mistake reduces certainty but never hides a table.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use model::usage::Action;
 
 use crate::tokens::{Token, split};
 
-/// How statements begin that touch no table.
+/// First keywords of statements that access no table.
 const HARMLESS: [&str; 18] = [
     "abort",
     "begin",
@@ -28,11 +28,11 @@ const HARMLESS: [&str; 18] = [
     "show",
     "start",
 ];
-/// How those begin that name all their tables.
+/// First keywords of statements that name all the tables they access.
 const READABLE: [&str; 11] = [
     "copy", "declare", "delete", "insert", "merge", "prepare", "select", "table", "update", "values", "with",
 ];
-/// What ends a list of tables.
+/// Keywords that end a list of tables.
 const CLAUSES: [&str; 16] = [
     "conflict",
     "except",
@@ -51,7 +51,7 @@ const CLAUSES: [&str; 16] = [
     "where",
     "window",
 ];
-/// What else may follow a table without being its alias.
+/// Other keywords that may follow a table name and are not an alias.
 const NO_ALIASES: [&str; 18] = [
     "cross",
     "default",
@@ -76,13 +76,13 @@ const NO_ALIASES: [&str; 18] = [
 #[derive(Debug, Default)]
 pub struct Statement {
     pub mentions: BTreeSet<Mention>,
-    /// The names that may be calls of functions, without their schemas.
+    /// Names that may be function calls, without their schemas.
     pub functions: BTreeSet<String>,
-    /// It may have used tables that it does not name.
+    /// Whether the statement may access tables that it does not name.
     pub is_opaque: bool,
-    /// A table goes by another name in it.
+    /// Whether the statement gives a table an alias.
     pub has_alias: bool,
-    /// It rolls back a transaction, or to a savepoint.
+    /// Whether the statement rolls back a transaction, or to a savepoint.
     pub is_rollback: bool,
 }
 
@@ -96,14 +96,14 @@ pub struct Mention {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Certainty {
-    /// It stands where only a table can.
+    /// The name is in a position where only a table can be.
     Named,
-    /// A write reads its table too, by `WHERE` or `RETURNING`.
+    /// A write also reads its table, through `WHERE` or `RETURNING`.
     Implied,
     Possible,
 }
 
-/// What a table is named for.
+/// The operation that a statement performs on a table.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Read,
@@ -113,7 +113,7 @@ enum Purpose {
     Merge,
 }
 
-/// What is known inside one pair of brackets.
+/// Parser state within one pair of brackets.
 #[derive(Default)]
 struct Level {
     is_query: bool,
@@ -127,11 +127,11 @@ struct Reader<'a> {
     at: usize,
     level: Level,
     outer: Vec<Level>,
-    /// The next name is a table.
+    /// Set if the next name is a table.
     expected: Option<Purpose>,
-    /// Names that `WITH` may have given to queries.
+    /// Names that may be common table expressions (`WITH`).
     queries: BTreeSet<String>,
-    /// It locks rows, which takes the right to write, or writes in a way that is not understood.
+    /// Whether the statement locks rows, which needs a write privilege, or writes in a way that is not understood.
     may_write: bool,
     found: Statement,
 }
@@ -141,7 +141,7 @@ impl Statement {
         split(text).map_or_else(Self::opaque, |tokens| Self::from_tokens(&tokens))
     }
 
-    /// Reads a request as a gate records it: any number of statements, with `$?` in place of each number.
+    /// Parses a request as a gate records it: any number of statements, with `$?` in place of each number.
     pub fn read_recorded(text: &str) -> Vec<Self> {
         let Some(tokens) = split(&text.replace("$?", "$0")) else { return vec![Self::opaque()] };
         let statements = tokens.split(|token| *token == Token::Mark(';'));
@@ -170,7 +170,7 @@ impl<'a> Reader<'a> {
         while let Some(token) = self.tokens.get(self.at) {
             match token {
                 Token::Word(word) if self.follow_key_word(word) => {
-                    // Most key words are allowed as names too.
+                    // Most keywords are also valid names.
                     self.mention(None, word, Action::Read, Certainty::Possible);
                 }
                 Token::Word(_) | Token::Quoted(_) => self.follow_name(),
@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
         self.found
     }
 
-    /// Returns whether the word says something about tables here.
+    /// Updates the state for a keyword. Returns `false` if `word` has no bearing on tables in this position.
     fn follow_key_word(&mut self, word: &str) -> bool {
         let (before, after) = (self.word(self.at.wrapping_sub(1)), self.word(self.at + 1));
         let begins =
@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
                 self.begin_list()
             }
             "join" | "table" if before != "as" || word == "table" => self.expected = Some(Purpose::Read),
-            // `CASE … WHEN` may stand in the condition of a join.
+            // `CASE … WHEN` may appear in a join condition.
             "when" if !is_merging => {}
             _ if CLAUSES.contains(&word) && self.expected.is_none() => self.end_list(word, after),
             _ => return false,
@@ -324,7 +324,7 @@ impl<'a> Reader<'a> {
         mention
     }
 
-    /// Empty if no word stands there.
+    /// Returns the word at this position, or an empty string if the token is not a word.
     fn word(&self, at: usize) -> &'a str {
         if let Some(Token::Word(word)) = self.tokens.get(at) { word } else { "" }
     }
@@ -338,7 +338,7 @@ impl<'a> Reader<'a> {
 mod tests {
     use super::*;
 
-    /// Statements, and the rights that they surely use.
+    /// Statements, and the rights that they certainly use.
     const CASES: [(&str, &str); 22] = [
         (
             "SELECT a, b FROM Shop.Orders o, ONLY items JOIN \"A\"\"b\".\"c.d\" USING (id)",
@@ -380,7 +380,7 @@ mod tests {
     ];
 
     #[test]
-    fn tables_are_found_with_what_is_done_to_them() {
+    fn tables_are_found_with_their_actions() {
         for (text, expected) in CASES {
             let statement = Statement::read(text);
             assert!(!statement.is_opaque, "{text}");
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_sure_stays_possible() {
+    fn uncertain_tables_are_reported_as_possible() {
         for (text, right) in [
             ("SELECT * FROM t FOR SHARE", "write t"),
             ("UPDATE t SET n = n + $1", "read t"),
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_any_content_are_read() {
+    fn arbitrary_text_does_not_panic() {
         fuzzing::survives_text(fuzzing::INPUTS, &CASES.map(|(text, _)| text), crate::fuzz::statement);
     }
 

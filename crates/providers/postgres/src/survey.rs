@@ -8,8 +8,8 @@ use tokio_postgres::Row;
 
 use crate::{admin_session::AdminSession, answer, session::APPLICATION};
 
-/// Revolve's own logins last a moment. Anybody can take their name, so older sessions count in spite of it.
-/// A session whose details the administrative role may not see counts as idle, and as from no known address.
+/// Revolve's own sessions are brief. Any client can use the same application name, so older sessions are listed anyway.
+/// A session whose details the admin role may not see is listed as idle, with an unknown address.
 const SESSIONS: &str = "SELECT usename::text, coalesce(host(client_addr), 'its own machine'), \
         CASE WHEN state = 'active' THEN 0 \
             ELSE extract(epoch FROM clock_timestamp() - coalesce(state_change, backend_start)) * 1000 END::bigint \
@@ -18,8 +18,9 @@ const SESSIONS: &str = "SELECT usename::text, coalesce(host(client_addr), 'its o
     UNION ALL SELECT usename::text, 'an address that is hidden without pg_read_all_stats', 86400000 \
     FROM pg_stat_activity WHERE usename IS NOT NULL AND backend_type IS NULL AND application_name <> $1";
 
-/// Rights of each role, of the roles that it is a member of, and of `PUBLIC` on tables. What an owner has on its own objects is left out, or every
-/// migration would count. Of other databases the shared catalogue tells the objects, and not the privileges.
+/// Lists the rights of each role, of the roles that it is a member of, and of `PUBLIC` on tables. An owner's rights on
+/// its own objects are omitted, or every migration would count as a change. For other databases, the shared catalogue
+/// shows only the objects and not the privileges.
 const RIGHTS: &str = "WITH RECURSIVE reach(name, role) AS ( \
         SELECT rolname::text, oid FROM pg_roles WHERE rolname::text = ANY($1) \
         UNION SELECT name, roleid FROM reach JOIN pg_auth_members ON member = role), \

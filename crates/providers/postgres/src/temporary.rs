@@ -1,4 +1,4 @@
-//! Makes and drops temporary roles: members of a lent role, or roles with grants of their own.
+//! Creates and drops temporary roles, which are either members of an existing role or have their own grants.
 
 use std::sync::Arc;
 
@@ -18,46 +18,46 @@ use crate::{
     topology::{Primary, SessionSource},
 };
 
-/// Sessions a temporary user may have at once.
+/// Connection limit of a temporary user.
 const CONNECTIONS: u8 = 8;
-/// Most objects or rights that a note lists.
+/// Maximum number of objects or rights that a note lists.
 const SHOWN: usize = 20;
 
 impl Server {
-    /// Makes a member of the lent role, or brings one that exists to the same state.
+    /// Creates a temporary member of the requested role, or updates an existing one to the same state.
     pub async fn install_member(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
-        let TemporaryUser { login, role: lent, valid_until, .. } = temporary;
+        let TemporaryUser { login, role: granted_role, valid_until, .. } = temporary;
         let client = self.administer().await?;
         let admin = preflight::admin(&client).await?;
-        pass(&preflight::of_lent(&client, &admin, lent).await?)?;
+        pass(&preflight::of_lent(&client, &admin, granted_role).await?)?;
         let (user, create) = (temporary_role(&login.principal)?, self.creation(&client, temporary).await?);
         // Several statements in one query are one transaction.
-        let statement = Zeroizing::new(format!("{}GRANT {} TO {user}", *create, role(lent)?));
+        let statement = Zeroizing::new(format!("{}GRANT {} TO {user}", *create, role(granted_role)?));
         client.batch_execute(&statement).await.map_err(|error| {
             if answer::is_unknown_role(&error) {
-                return Fault::rejected(format!("role `{lent}` does not exist"));
+                return Fault::rejected(format!("role `{granted_role}` does not exist"));
             }
             answer::sent(&error)
         })?;
-        Ok(format!("`{}` is a member of `{lent}` until {valid_until}", login.principal))
+        Ok(format!("`{}` is a member of `{granted_role}` until {valid_until}", login.principal))
     }
 
-    /// The same for a role that has these permissions and is a member of nothing.
+    /// Creates or updates a temporary role that has exactly these permissions and no memberships.
     pub async fn install_with(&self, temporary: &TemporaryUser, may: &Permissions) -> Result<String, Fault> {
         let name = &temporary.login.principal;
         let client = self.administer().await?;
         let create = self.creation(&client, temporary).await?;
         let plan = self.plan(&client, may).await?;
         pass(&plan.obstacles)?;
-        let former = grants::revocations(&client, name).await?;
-        let statement = Zeroizing::new(format!("{}{former}{}", *create, plan.statements(name)));
+        let revoke_previous = grants::revocations(&client, name).await?;
+        let statement = Zeroizing::new(format!("{}{revoke_previous}{}", *create, plan.statements(name)));
         grants::change(&client, &statement).await.map_err(|error| not_changed(&error, name))?;
         let rights = may.rights().into_iter().map(|it| format!("{} `{}`", it.action.as_str(), it.object));
         let note = format!("`{name}` may {} until {}", listed(rights.collect()), temporary.valid_until);
         if plan.beyond.is_empty() {
             return Ok(note);
         }
-        Ok(format!("{note}; like everybody it also has {}", listed(plan.beyond)))
+        Ok(format!("{note}; through `PUBLIC` it also has {}", listed(plan.beyond)))
     }
 
     pub async fn plan(&self, client: &AdminSession, may: &Permissions) -> Result<Plan, Fault> {
@@ -67,7 +67,7 @@ impl Server {
         Ok(plan)
     }
 
-    /// The statements that make the role itself.
+    /// Returns the statements that create the role, or alter it if it exists.
     async fn creation(
         &self,
         client: &AdminSession,
@@ -89,20 +89,21 @@ impl Server {
         )))
     }
 
-    /// Drops a temporary role and reports what it left. Its objects in every database go to `heir`, the lent role, so they keep
-    /// working for that role's members and never run with admin rights. A role with `may` has no heir, and its objects go with it.
-    pub async fn remove_temporary(&self, name: &str, heir: &str) -> Result<String, Fault> {
+    /// Drops a temporary role and reports what it owned. Its objects in every database are reassigned to `new_owner`,
+    /// the role it was a member of, so they keep working for that role's members and never run with admin rights. The
+    /// objects of a role with `may` are dropped with it.
+    pub async fn remove_temporary(&self, name: &str, new_owner: &str) -> Result<String, Fault> {
         temporary_role(name)?;
         let topology = self.topology(SessionSource::Cached).await;
         let mut notes = Vec::new();
         for primary in topology.writable()? {
-            notes.push(self.remove_at(primary, name, heir).await?);
+            notes.push(self.remove_at(primary, name, new_owner).await?);
         }
         notes.dedup();
         Ok(notes.join("; "))
     }
 
-    async fn remove_at(&self, primary: &Primary, name: &str, heir: &str) -> Result<String, Fault> {
+    async fn remove_at(&self, primary: &Primary, name: &str, new_owner: &str) -> Result<String, Fault> {
         let user = temporary_role(name)?;
         let client = Arc::clone(&primary.session);
         if !exists(&client, name).await? {
@@ -114,40 +115,45 @@ impl Server {
             return Ok(format!("`{name}` is removed; it owned nothing"));
         }
         let has_may = Label::of(&client, name).await?.is_some_and(|label| label.has_may);
-        let (superuser, may_give) = standing(&client, heir).await?;
+        let (superuser, may_reassign) = standing(&client, new_owner).await?;
         if !superuser {
-            // Giving away what it owns takes membership; it goes with the role.
+            // Reassigning the role's objects needs membership in it, which disappears when the role is dropped.
             send(&client, &format!("GRANT {user} TO CURRENT_USER")).await?;
         }
-        let has_heir = !has_may && exists(&client, heir).await?;
-        let reassign =
-            if has_heir { reassignment(&user, &role(heir)?, superuser || may_give) } else { String::new() };
-        let mut left = Vec::new();
+        let has_new_owner = !has_may && exists(&client, new_owner).await?;
+        let reassign = if has_new_owner {
+            reassignment(&user, &role(new_owner)?, superuser || may_reassign)
+        } else {
+            String::new()
+        };
+        let mut all_objects = Vec::new();
         for database in databases {
             let within = |fault: Fault| fault.within(&format!("database `{database}`"));
-            let there = primary.connector.administer(&self.admin, Some(&database)).await?;
-            let made = owned(&there, name).await.map_err(within)?;
-            if !has_may && !has_heir && !made.is_empty() {
-                let made = listed(made);
+            let session = primary.connector.administer(&self.admin, Some(&database)).await?;
+            let objects = owned(&session, name).await.map_err(within)?;
+            if !has_may && !has_new_owner && !objects.is_empty() {
+                let objects = listed(objects);
                 return Err(within(Fault::rejected(format!(
-                    "there is no role `{heir}` to own {made}: create it"
+                    "there is no role `{new_owner}` to own {objects}: create it"
                 ))));
             }
-            left.extend(made);
-            let close = closing_functions(&there, name).await.map_err(within)?;
+            all_objects.extend(objects);
+            let revoke_functions = closing_functions(&session, name).await.map_err(within)?;
             let revoke = if has_may {
-                grants::revocations(&there, name).await.map_err(within)?
+                grants::revocations(&session, name).await.map_err(within)?
             } else {
                 String::new()
             };
-            let statement = format!("{close}{revoke}{reassign}DROP OWNED BY {user}");
-            grants::change(&there, &statement).await.map_err(|error| within(not_changed(&error, name)))?;
+            let statement = format!("{revoke_functions}{revoke}{reassign}DROP OWNED BY {user}");
+            grants::change(&session, &statement).await.map_err(|error| within(not_changed(&error, name)))?;
         }
         drop_role(&client, name).await?;
-        Ok(match (left.is_empty(), has_heir) {
+        Ok(match (all_objects.is_empty(), has_new_owner) {
             (true, _) => format!("`{name}` is removed; it owned nothing"),
-            (false, true) => format!("`{name}` is removed; `{heir}` owns what it made: {}", listed(left)),
-            (false, false) => format!("`{name}` is removed with what it made: {}", listed(left)),
+            (false, true) => {
+                format!("`{name}` is removed; `{new_owner}` now owns its objects: {}", listed(all_objects))
+            }
+            (false, false) => format!("`{name}` is removed with its objects: {}", listed(all_objects)),
         })
     }
 }
@@ -157,13 +163,14 @@ async fn drop_role(client: &AdminSession, name: &str) -> Result<(), Fault> {
     dropped.map_err(|error| not_changed(&error, name))
 }
 
-/// Reassigning to a role needs membership. It lasts only for this transaction, so nobody sees it.
-fn reassignment(user: &str, heir: &str, is_member: bool) -> String {
-    let reassign = format!("REASSIGN OWNED BY {user} TO {heir}; ");
+/// Reassigning to a role needs membership in it. The membership lasts only for this transaction, so no other session
+/// sees it.
+fn reassignment(user: &str, new_owner: &str, is_member: bool) -> String {
+    let reassign = format!("REASSIGN OWNED BY {user} TO {new_owner}; ");
     if is_member {
         reassign
     } else {
-        format!("GRANT {heir} TO CURRENT_USER; {reassign}REVOKE {heir} FROM CURRENT_USER; ")
+        format!("GRANT {new_owner} TO CURRENT_USER; {reassign}REVOKE {new_owner} FROM CURRENT_USER; ")
     }
 }
 
@@ -173,7 +180,7 @@ fn not_changed(error: &tokio_postgres::Error, name: &str) -> Fault {
         fault.advised("an open transaction keeps a table locked: wait for it, or end it")
     } else if answer::has_dependents(error) {
         fault.advised(&format!(
-            "others granted to it or built on its objects: run `DROP OWNED BY {name}` as a superuser"
+            "other roles have granted it privileges or depend on its objects: run `DROP OWNED BY {name}` as a superuser"
         ))
     } else {
         fault
@@ -186,7 +193,7 @@ fn listed(mut items: Vec<String>) -> String {
     if more > 0 { format!("{} and {more} more", items.join(", ")) } else { items.join(", ") }
 }
 
-/// What a role owns in this database, in the server's words.
+/// Describes the objects that a role owns in this database.
 async fn owned(client: &AdminSession, username: &str) -> Result<Vec<String>, Fault> {
     const QUERY: &str = "SELECT pg_describe_object(classid, objid, objsubid) \
             || CASE WHEN classid = 'pg_proc'::regclass AND (SELECT prosecdef FROM pg_proc WHERE oid = objid) \
@@ -203,8 +210,8 @@ async fn owned(client: &AdminSession, username: &str) -> Result<Vec<String>, Fau
     Ok(rows.iter().filter_map(|row| row.get(0)).collect())
 }
 
-/// Statements that close functions with their owner's rights to everybody but those who have these rights themselves: PostgreSQL
-/// lets everybody call a new function, and its maker may have named others.
+/// Returns statements that revoke the role's `SECURITY DEFINER` functions from everyone but their owner. PostgreSQL
+/// lets `PUBLIC` call a new function, and its creator may have granted it to others.
 async fn closing_functions(client: &AdminSession, username: &str) -> Result<String, Fault> {
     const QUERY: &str = "SELECT coalesce(string_agg(DISTINCT format('REVOKE ALL ON ROUTINE %s FROM %s CASCADE; ', \
             oid::regprocedure, CASE WHEN grantee = 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), ''), '') \
@@ -224,11 +231,11 @@ async fn exists(client: &AdminSession, username: &str) -> Result<bool, Fault> {
     row.map(|row| row.is_some()).map_err(|error| answer::unsent(&error))
 }
 
-/// Whether the administrative user is a superuser, and whether it may give things to `heir`.
-async fn standing(client: &AdminSession, heir: &str) -> Result<(bool, bool), Fault> {
+/// Returns whether the admin user is a superuser, and whether it may reassign objects to `new_owner`.
+async fn standing(client: &AdminSession, new_owner: &str) -> Result<(bool, bool), Fault> {
     const QUERY: &str = "SELECT own.rolsuper, coalesce((SELECT pg_has_role(current_user, oid, 'USAGE') \
         FROM pg_roles WHERE rolname = $1), false) FROM pg_roles AS own WHERE own.rolname = current_user";
-    let row = client.query_one(QUERY, &[&heir]).await.map_err(|error| answer::unsent(&error))?;
+    let row = client.query_one(QUERY, &[&new_owner]).await.map_err(|error| answer::unsent(&error))?;
     Ok((row.get(0), row.get(1)))
 }
 

@@ -2,7 +2,7 @@
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Token {
-    /// A key word or a name without quotes, in lower case.
+    /// A keyword or an unquoted identifier, in lower case.
     Word(String),
     Quoted(String),
     Literal,
@@ -18,7 +18,8 @@ impl Token {
     }
 }
 
-/// `None` if the text is cut short, has Unicode escapes, or reads differently by `standard_conforming_strings`.
+/// Returns `None` if the text is truncated, has Unicode escapes, or its meaning depends on
+/// `standard_conforming_strings`.
 pub fn split(text: &str) -> Option<Vec<Token>> {
     let (mut rest, mut tokens) = (text, Vec::new());
     while let Some(first) = rest.chars().next() {
@@ -61,7 +62,7 @@ fn is_in_word(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '_' | '$') || !letter.is_ascii()
 }
 
-/// What stands before the closing quote, and what after it.
+/// Splits `text` at the closing quote.
 fn quoted(text: &str, quote: char, has_escapes: bool) -> Option<(&str, &str)> {
     let mut letters = text.char_indices().peekable();
     while let Some((at, letter)) = letters.next() {
@@ -74,7 +75,7 @@ fn quoted(text: &str, quote: char, has_escapes: bool) -> Option<(&str, &str)> {
     None
 }
 
-/// Comments nest.
+/// Returns the text after the end of a block comment. Block comments nest.
 fn after_comment(mut text: &str) -> Option<&str> {
     let mut depth = 1_usize;
     while depth > 0 {

@@ -1,5 +1,5 @@
-//! Finds the primary among the servers of a target, as libpq does for `target_session_attrs=read-write`. Every step asks
-//! again, because a switchover can happen at any time.
+//! Finds the primary among the servers of a target, as libpq does for `target_session_attrs=read-write`. Every step
+//! checks again, because a switchover can happen at any time.
 
 use std::{iter, sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ const WAIT_FOR_OTHERS: Duration = Duration::from_secs(1);
 /// How many undeclared servers are tried on the way from a standby to its primary.
 const MAX_DISCOVERED: usize = 3;
 
-/// The roles that the servers have at this moment.
+/// The current primaries and standbys of a target.
 #[derive(Debug, Default)]
 pub struct Topology {
     /// The servers that accept writes, in the declared order. More than one is a split brain.
@@ -30,7 +30,8 @@ pub struct Topology {
 pub struct Primary {
     pub connector: Connector,
     pub session: Arc<AdminSession>,
-    /// Identifies a server that is declared under two names, such as a virtual address and its own.
+    /// The server's start time. Identifies a server that is declared under two names, such as a virtual address and its
+    /// own.
     started: String,
 }
 
@@ -50,7 +51,7 @@ struct Response {
 }
 
 impl Topology {
-    /// The primary; of several, the one that libpq would choose.
+    /// Returns the primary. If there are several, returns the one that libpq would choose.
     pub fn primary(&self) -> Result<&Primary, Fault> {
         self.primaries.first().ok_or_else(|| self.no_primary())
     }
@@ -60,7 +61,7 @@ impl Topology {
         self.primary().map(|_| self.primaries.as_slice())
     }
 
-    /// Fails during a split brain, so that changes which can wait do wait.
+    /// Fails during a split brain, to postpone changes that are not urgent.
     pub fn require_one_primary(&self) -> Result<(), Fault> {
         if self.writable()?.len() == 1 {
             return Ok(());
@@ -106,7 +107,7 @@ impl Topology {
         Fault::new(class, format!("no primary was found: {}", reasons.join("; ")))
     }
 
-    /// Whether asking the servers again within the same step is pointless.
+    /// Whether the topology can be reused within the same step.
     fn is_current(&self) -> bool {
         let is_open = self.primaries.iter().all(|primary| !primary.session.is_closed());
         self.is_admin_refused() || (!self.primaries.is_empty() && is_open)
@@ -118,16 +119,16 @@ impl Topology {
 }
 
 impl Server {
-    /// The topology that this step has already found, or else the current one.
+    /// Returns the topology that this step has already discovered, or discovers it.
     pub async fn topology(&self, sessions: SessionSource) -> Arc<Topology> {
-        let mut known = self.topology.lock().await;
+        let mut cached = self.topology.lock().await;
         if let Some(topology) =
-            known.as_ref().filter(|it| sessions == SessionSource::Cached && it.is_current())
+            cached.as_ref().filter(|it| sessions == SessionSource::Cached && it.is_current())
         {
             return Arc::clone(topology);
         }
         let found = self.find_topology(sessions).await;
-        Arc::clone(known.insert(Arc::new(found)))
+        Arc::clone(cached.insert(Arc::new(found)))
     }
 
     /// An admin session at the primary.
@@ -136,7 +137,7 @@ impl Server {
         topology.primary().map(|primary| Arc::clone(&primary.session))
     }
 
-    /// `host`, then `standbys`.
+    /// Returns connectors for `host`, then for `standbys`.
     pub fn declared(&self) -> Vec<Connector> {
         let standbys = self.connector.settings().standbys.iter().map(|standby| self.connector.at(standby));
         iter::once(self.connector.clone()).chain(standbys).collect()
@@ -177,7 +178,8 @@ impl Server {
         topology
     }
 
-    /// `None` stands for a server that was still silent a while after a primary had responded.
+    /// Queries the servers concurrently. Returns `None` for those that do not respond within [`WAIT_FOR_OTHERS`] of the
+    /// first primary.
     async fn ask_all(
         &self,
         servers: &[Connector],

@@ -1,4 +1,4 @@
-//! Who uses a login, by the sessions that a server shows.
+//! Samples a server's sessions to find the clients that use a login.
 
 use std::{
     collections::BTreeSet,
@@ -15,8 +15,8 @@ use crate::{admin_session::AdminSession, answer, session::APPLICATION};
 const WATCHED_FOR: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// The sessions of a role that have been opened or active since `since`, or are in a statement or a transaction now. The
-/// instant is sent as an age, because the server's clock may differ.
+/// Counts the sessions of a role that were opened or active since `since`, or are in a statement or transaction now.
+/// `since` is sent as an age, because the server's clock may differ.
 pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result<ClientCounts, Fault> {
     const QUERY: &str = "SELECT pid, extract(epoch FROM backend_start)::text, \
             coalesce(nullif(application_name, ''), backend_type), coalesce(host(client_addr), 'its own machine') \
@@ -24,18 +24,18 @@ pub async fn watch(client: &AdminSession, username: &str, since: Time) -> Result
             AND backend_type IN ('client backend', 'walsender') \
             AND (greatest(backend_start, state_change) > clock_timestamp() - $3::bigint * interval '1 millisecond' \
                 OR state IN ('active', 'fastpath function call', 'idle in transaction'))";
-    let (begun, mut seen, mut users) =
+    let (started, mut seen, mut clients) =
         (Instant::now(), BTreeSet::<(i32, String)>::new(), ClientCounts::default());
     loop {
         let age_ms = i64::try_from(age(since).as_millis()).unwrap_or(i64::MAX);
         let sessions = client.query(QUERY, &[&username, &APPLICATION, &age_ms]).await;
         for session in sessions.map_err(|error| answer::unsent(&error))? {
             if seen.insert((session.get(0), session.get(1))) {
-                users.add(session.get(2), session.get(3));
+                clients.add(session.get(2), session.get(3));
             }
         }
-        if begun.elapsed() >= WATCHED_FOR {
-            return Ok(users);
+        if started.elapsed() >= WATCHED_FOR {
+            return Ok(clients);
         }
         sleep(LOOK_AGAIN).await;
     }

@@ -1,5 +1,5 @@
-//! Works out which tables a login has used, from the statements that its servers have counted. Coverage is whole
-//! only if the database's rollback counter shows that they lost none, or a gate has recorded them all.
+//! Works out which tables a login has used, from the statements that its servers have counted. Coverage is complete
+//! only if the database's rollback counter shows that no statement was lost, or a gate has recorded them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ const GAPS_SHOWN: usize = 5;
 /// From this version on, statements share an entry if their tables have the same name or alias.
 const GROUPED_BY_ALIAS_SINCE: i32 = 180_000;
 
-/// A relation with a name that a statement has.
+/// A relation whose name appears in a statement.
 struct Relation {
     oid: u32,
     schema: String,
@@ -32,10 +32,10 @@ struct Relation {
     writes: bool,
 }
 
-/// What the statements of one login come to.
+/// Accumulates the table usage of one login's statements.
 #[derive(Default)]
 struct Tally {
-    /// By their names without the schema.
+    /// Keyed by name without the schema.
     relations: BTreeMap<String, Vec<Relation>>,
     is_grouped_by_alias: bool,
     used: Vec<(Right, u64)>,
@@ -53,11 +53,12 @@ impl Server {
         let client = self.administer().await?;
         let is_temporary = login.starts_with(TEMPORARY_PREFIX);
         let label = if is_temporary { Label::of(&client, login).await? } else { None };
-        let seen = self.everywhere(|there| async move { counters::read(&there, login, label).await }).await?;
-        let places: Vec<String> = seen.iter().map(|(place, _)| place.clone()).collect();
+        let results =
+            self.everywhere(|session| async move { counters::read(&session, login, label).await }).await?;
+        let places: Vec<String> = results.iter().map(|(place, _)| place.clone()).collect();
         let (mut statements, mut gaps, mut is_measured) = (Vec::new(), BTreeSet::new(), false);
         let (mut possible_loss, mut has_used_other_database) = (None, false);
-        for (at, (place, counters)) in seen.into_iter().enumerate() {
+        for (at, (place, counters)) in results.into_iter().enumerate() {
             match counters {
                 Ok(counters) => {
                     let prefix = if at == 0 { String::new() } else { format!("{place}: ") };
@@ -68,23 +69,25 @@ impl Server {
                     is_measured |= counters.is_measured;
                 }
                 Err(fault) if at == 0 => return Err(fault),
-                Err(fault) => drop(gaps.insert(format!("{place} did not answer: {}", fault.without(&place)))),
+                Err(fault) => {
+                    drop(gaps.insert(format!("{place} did not respond: {}", fault.without(&place))))
+                }
             }
         }
         if !is_measured {
             return Ok(Usage::unmeasured(summary(gaps)));
         }
-        // Revolve tries each temporary login with a statement, so there is one at least.
+        // Revolve verifies each temporary login with a statement, so there must be at least one.
         if is_temporary && (label.is_none() || statements.is_empty()) {
-            gaps.insert("nothing shows that it was counted from its beginning".into());
+            gaps.insert("there is no evidence that its statements were counted since it was created".into());
         }
         if gaps.is_empty() {
-            let unasked = self.list_places().await?.into_iter();
-            let unasked = unasked.filter(|it| it.kind == PlaceKind::Server && !places.contains(&it.name));
-            gaps.extend(unasked.map(|it| format!("{} was not asked: name it in `standbys`", it.name)));
+            let unchecked = self.list_places().await?.into_iter();
+            let unchecked = unchecked.filter(|it| it.kind == PlaceKind::Server && !places.contains(&it.name));
+            gaps.extend(unchecked.map(|it| format!("{} was not checked: add it to `standbys`", it.name)));
         }
         let database = self.connector.settings().database.as_str();
-        // The rollbacks of another database are not read, so only the gate may know that the login was there.
+        // Rollbacks in other databases are not read, so only the gate may know that the login used one.
         if gate.is_some_and(|gate| gate.requests.iter().any(|it| ran_elsewhere(it, database))) {
             gaps.insert(counters::OTHER_DATABASE_GAP.to_owned());
         }
@@ -96,7 +99,7 @@ impl Server {
             source = if recorded.is_empty() { COUNTERS_ALONE } else { WITH_GATE };
             match gate.map_or(Some("no gate recorded its statements"), gap_at_gate) {
                 Some(missing) => drop(gaps.insert(format!(
-                    "statements that fail, are cut or are never committed may be missing: {reason}, and {missing}"
+                    "statements that fail, are interrupted or are never committed may be missing: {reason}, and {missing}"
                 ))),
                 None => source = WITH_GATE,
             }
@@ -136,7 +139,7 @@ fn recorded_statements(
         .collect()
 }
 
-/// Why the gate's records are no substitute for the statements that a server has lost.
+/// Returns why the gate's records cannot replace the statements that a server has lost.
 fn gap_at_gate(gate: &GateEvidence) -> Option<&str> {
     // An MCP or HTTP server is given the login, and connects to the database by itself.
     let is_relayed = !gate.requests.is_empty() && gate.requests.iter().all(|it| it.protocol == GATE_PROTOCOL);
@@ -196,30 +199,30 @@ impl Tally {
         }
         let mut rights = BTreeSet::new();
         for Mention { schema, table, action, certainty } in &statement.mentions {
-            let named = self.relations.get(table).map_or(&[][..], Vec::as_slice);
+            let same_name = self.relations.get(table).map_or(&[][..], Vec::as_slice);
             let right = |it: &Relation| Right::new(*action, format!("{}.{table}", it.schema));
-            let fitting: Vec<&Relation> = match schema {
-                Some(schema) => named.iter().filter(|it| it.schema == *schema).collect(),
-                None => named.iter().filter(|it| it.allows(*action)).collect(),
+            let candidates: Vec<&Relation> = match schema {
+                Some(schema) => same_name.iter().filter(|it| it.schema == *schema).collect(),
+                None => same_name.iter().filter(|it| it.allows(*action)).collect(),
             };
             let touched = if *action == Action::Write { &mut self.written } else { &mut self.read };
-            touched.extend(fitting.iter().map(|it| it.oid));
-            let held = |it: &&Relation| it.is_data && it.allows(*action);
+            touched.extend(candidates.iter().map(|it| it.oid));
+            let is_granted = |it: &&Relation| it.is_data && it.allows(*action);
             let certainty = if has_run { *certainty } else { Certainty::Possible };
-            match (certainty, &fitting[..]) {
+            match (certainty, &candidates[..]) {
                 (Certainty::Named, []) => {
                     self.gaps.insert(
                         "a statement names a table that is gone, renamed or no longer granted".into(),
                     );
                 }
                 (Certainty::Named, [one]) => rights.extend(one.is_data.then(|| right(one))),
-                (Certainty::Implied, [one]) => rights.extend(held(one).then(|| right(one))),
+                (Certainty::Implied, [one]) => rights.extend(is_granted(one).then(|| right(one))),
                 (Certainty::Named | Certainty::Implied | Certainty::Possible, all) => {
-                    self.doubted.extend(all.iter().copied().filter(held).map(right));
+                    self.doubted.extend(all.iter().copied().filter(is_granted).map(right));
                 }
             }
             if is_grouped && certainty == Certainty::Named {
-                self.doubted.extend(named.iter().filter(held).map(right));
+                self.doubted.extend(same_name.iter().filter(is_granted).map(right));
             }
         }
         if is_grouped && statement.has_alias {
@@ -231,7 +234,7 @@ impl Tally {
         rights
     }
 
-    /// Finds code that runs with the login's rights, and whose tables no statement names.
+    /// Records a gap for code that runs with the login's rights and may use tables that no statement names.
     async fn look_behind(&mut self, client: &AdminSession, statements: &[&Statement]) -> Result<(), Fault> {
         let text = format!(
             "{BEHIND}, code AS NOT MATERIALIZED (SELECT oid, proname FROM pg_proc WHERE CASE \

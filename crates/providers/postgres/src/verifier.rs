@@ -7,13 +7,13 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use postgres_protocol::password::scram_sha_256;
 use zeroize::Zeroizing;
 
-/// What a server without the setting `scram_iterations` has.
+/// The iteration count of servers that have no `scram_iterations` setting.
 pub const ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
 const SALT_BYTES: usize = 16;
 
-/// A SCRAM-SHA-256 verifier with a salt of its own.
+/// Computes a SCRAM-SHA-256 verifier with a random salt.
 pub fn scram(password: &str, iterations: NonZeroU32) -> String {
-    // Other texts are normalised first, by rules that the library has.
+    // Non-ASCII passwords must be normalised first, which the library does.
     if !password.is_ascii() {
         return scram_sha_256(password.as_bytes());
     }
@@ -36,7 +36,7 @@ mod tests {
 
     /// Password, salt and rounds are those of the example in RFC 7677, section 3.
     #[test]
-    fn a_verifier_is_what_the_server_itself_would_store() {
+    fn verifier_matches_what_the_server_would_store() {
         let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap().try_into().unwrap();
         assert_eq!(
             with_salt("pencil", ITERATIONS, salt),

@@ -1,6 +1,7 @@
-//! The second source behind `pg_stat_statements`, which counts a statement only when it ends normally. A statement that fails,
-//! is cancelled, or is still open when its client disconnects is lost, even if it has returned all its rows. Each of these rolls
-//! a transaction back, and `pg_stat_database` counts that, though only for all users of the database together.
+//! Detects statements that `pg_stat_statements` has missed. It counts a statement only when it ends normally. A
+//! statement that fails, is cancelled, or is still open when its client disconnects is lost, even if it has returned
+//! all its rows. Each of these rolls a transaction back, and `pg_stat_database` counts that, though only for all users
+//! of the database together.
 
 use provider_sdk::Fault;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use crate::{admin_session::AdminSession, answer, label::Label};
 /// How many transactions one server has rolled back in the target's database.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct RollbackCount {
-    /// Tells servers apart, because a standby has counters of its own.
+    /// Identifies the server, because each standby has its own counters.
     server_started_ms: i64,
     count: i64,
 }
@@ -59,8 +60,8 @@ pub async fn possible_loss(
     label: Option<Label>,
 ) -> Result<Option<&'static str>, Fault> {
     const BUSY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE usename = $1 AND state <> 'idle')";
-    // A session reports its rollbacks before it leaves `pg_stat_activity`, so that is read first. A standing login is
-    // measured again, and what is open now shows then.
+    // A session reports its rollbacks before it leaves `pg_stat_activity`, so that view is read first. A permanent
+    // login is measured again later, and transactions that are open now are covered then.
     if label.is_some() {
         let row = client.query_one(BUSY, &[&login]).await.map_err(|error| answer::unsent(&error))?;
         if row.get(0) {

@@ -22,7 +22,7 @@ struct Rule {
     matches_to: bool,
 }
 
-/// Where a session comes from.
+/// The properties of a connection that `pg_hba.conf` rules match on.
 struct Client {
     database: String,
     address: IpAddr,
@@ -41,39 +41,40 @@ pub async fn check(
             from.name, to.name
         )
     };
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     let mut reported = Vec::new();
     for database in databases {
         if is_rejected(pair, &to.name, database).await? && !is_rejected(pair, &from.name, database).await? {
-            found.push(PreflightIssue::missing(problem(database, "Revolve's address"), RELOAD));
+            issues.push(PreflightIssue::missing(problem(database, "Revolve's address"), RELOAD));
             reported.push(database.as_str());
         }
     }
-    // Applications connect from other addresses than Revolve. Only the rules tell what happens there.
+    // Applications connect from other addresses than Revolve, so their access can only be derived from the rules.
     let rules = rules(pair.session(), switch).await?;
     if rules.is_empty() {
-        return Ok(found);
+        return Ok(issues);
     }
     let is_lost =
         |client: &Client| !reported.contains(&client.database.as_str()) && is_shut_out(&rules, client);
-    let blocked = found.len();
+    let blocked = issues.len();
     for client in clients(pair.session(), &from.name).await?.iter().filter(|client| is_lost(client)) {
-        found.push(PreflightIssue::missing(problem(&client.database, &client.address.to_string()), RELOAD));
+        issues.push(PreflightIssue::missing(problem(&client.database, &client.address.to_string()), RELOAD));
     }
-    if found.len() == blocked {
+    if issues.len() == blocked {
         for rule in rules.iter().filter(|rule| rule.matches_from && !rule.matches_to) {
             let Ok(address) = rule.address.parse() else { continue };
             let uses_tls = rule.kind != "hostnossl";
             let mut possible = databases.iter().map(|it| Client { database: it.clone(), address, uses_tls });
             if let Some(client) = possible.find(|client| is_lost(client)) {
-                found.push(PreflightIssue::notice(problem(&client.database, &rule.address)).with_fix(RELOAD));
+                issues
+                    .push(PreflightIssue::notice(problem(&client.database, &rule.address)).with_fix(RELOAD));
             }
         }
     }
-    Ok(found)
+    Ok(issues)
 }
 
-/// The server consults `pg_hba.conf` before the password, so a login with any password tells.
+/// The server consults `pg_hba.conf` before it checks the password, so any password works for this test.
 async fn is_rejected(pair: &UserPair<'_>, user: &str, database: &str) -> Result<bool, Fault> {
     match pair.primary.connector.probe_in(&anyone(user), database).await {
         Probe::Unknown(fault) if fault.class.may_pass() => Err(fault),
@@ -82,7 +83,7 @@ async fn is_rejected(pair: &UserPair<'_>, user: &str, database: &str) -> Result<
     }
 }
 
-/// Empty if the administrative user may not read them, as by default.
+/// Returns no rules if the admin user may not read them, which is the default.
 async fn rules(session: &AdminSession, switch: Switch<'_>) -> Result<Vec<Rule>, Fault> {
     const IS_READABLE: &str = "SELECT WHERE has_table_privilege('pg_hba_file_rules', 'SELECT') \
         AND has_function_privilege('pg_hba_file_rules()', 'EXECUTE')";
@@ -123,7 +124,8 @@ async fn clients(session: &AdminSession, user: &str) -> Result<Vec<Client>, Faul
         .collect())
 }
 
-/// Whether the rules certainly reject the next user, and may admit the current one. The first rule that matches decides.
+/// Whether the rules certainly reject the next user, and may admit the current one. The first rule that matches
+/// decides.
 fn is_shut_out(rules: &[Rule], client: &Client) -> bool {
     let may_admit = |matches_user: fn(&Rule) -> bool| {
         let decisive = |rule: &&Rule| matches_user(rule) && rule.covers(client).unwrap_or(!rule.rejects);
@@ -133,7 +135,8 @@ fn is_shut_out(rules: &[Rule], client: &Client) -> bool {
 }
 
 impl Rule {
-    /// `None` where only the server can tell: for host names, patterns and keywords such as `samenet`.
+    /// Whether the rule matches `client`. `None` if only the server can decide: for host names, patterns and keywords
+    /// such as `samenet`.
     fn covers(&self, client: &Client) -> Option<bool> {
         let other_kind = if client.uses_tls { "hostnossl" } else { "hostssl" };
         let is_named = self.databases.iter().any(|it| it == "all" || *it == client.database);

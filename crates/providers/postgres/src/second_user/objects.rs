@@ -9,14 +9,15 @@ use super::{
 };
 use crate::{admin_session::AdminSession, catalog::query};
 
-/// How many objects a message names, and how many statements it lists.
+/// Maximum number of objects that a message names, and of statements that a fix lists.
 const MAX_NAMED: usize = 3;
 const MAX_STATEMENTS: usize = 100;
 
-/// What the role `$1` can use and the role `$2` cannot: the object, and the statement that grants it or NULL if `$1` owns it.
+/// Lists the objects that the role `$1` can use and the role `$2` cannot, each with the statement that grants it, or
+/// NULL if `$1` owns it.
 ///
-/// Of an owner's privileges only those count that a running application needs. An owner is also exempt from row security, and
-/// `$user` in `search_path` finds the schema that is named like the role.
+/// Of an owner's privileges, only those that a running application needs are compared. An owner is also exempt from row
+/// security, and `$user` in `search_path` resolves to the schema with the role's name.
 const LOST: &str = "WITH pair AS (SELECT has.oid AS has, lacks.oid AS lacks FROM pg_roles AS has, pg_roles AS lacks \
         WHERE has.rolname = $1 AND lacks.rolname = $2), \
     object(kind, oid, name, col, owner, acl, needed) AS ( \
@@ -77,8 +78,8 @@ const FUTURE: &str = "SELECT NOT pg_has_role(lacks.oid, has.oid, 'USAGE') AND ( 
             GROUP BY defaclrole, defaclnamespace, defaclobjtype ORDER BY 1) \
     FROM pg_roles AS has, pg_roles AS lacks WHERE has.rolname = $1 AND lacks.rolname = $2";
 
-/// The number of tables in the database `$3` that `$1` owns or has grants on, and on which `$2` has none. The shared catalogue
-/// shows that much of a database that the administrative user cannot enter.
+/// Counts the tables in the database `$3` that `$1` owns or has grants on, and on which `$2` has none. The shared
+/// catalogue shows this even for a database that the admin user cannot connect to.
 const UNSHARED: &str = "SELECT count(DISTINCT objid) FROM pg_roles AS has, pg_roles AS lacks, pg_shdepend AS own \
     WHERE has.rolname = $1 AND lacks.rolname = $2 AND NOT pg_has_role(lacks.oid, has.oid, 'USAGE') \
         AND dbid = (SELECT oid FROM pg_database WHERE datname = $3) AND classid = 'pg_class'::regclass \
@@ -94,7 +95,7 @@ pub async fn shared_role(
     second: &RoleProfile,
     database: &str,
 ) -> Result<String, Fault> {
-    // A group is a safe choice if it exists for these two alone, and they have nothing beside it.
+    // A group is a safe choice if these two are its only members and have no privileges outside it.
     const GROUP: &str = "WITH users AS (SELECT * FROM pg_roles WHERE rolname IN ($1, $2)) \
         SELECT min(granted.rolname::text) FROM pg_auth_members JOIN pg_roles AS granted ON granted.oid = roleid \
         WHERE member IN (SELECT oid FROM users) \
@@ -121,13 +122,13 @@ pub async fn check(
     shared: &str,
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let connector = &pair.primary.connector;
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     for database in databases {
         if switch.from.acts_as(database) == switch.to.acts_as(database) {
             continue;
         }
         let comparison = Comparison { switch, database, shared };
-        found.extend(if *database == connector.settings().database {
+        issues.extend(if *database == connector.settings().database {
             comparison.inspect(pair.session()).await?
         } else {
             match connector.administer(&pair.server.admin, Some(database)).await {
@@ -137,22 +138,22 @@ pub async fn check(
             }
         });
     }
-    Ok(found)
+    Ok(issues)
 }
 
-/// Objects that a user created before it was set to act as another role.
+/// Reports objects that a user created before it was set to act as another role.
 pub fn left_behind(user: &RoleProfile) -> Vec<PreflightIssue> {
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     for (database, access) in &user.databases {
         if access.owns_objects && access.acts_as != user.name {
-            let what = format!(
+            let message = format!(
                 "`{}` acts as `{}`, but itself owns objects in the database `{database}`",
                 user.name, access.acts_as
             );
-            found.push(PreflightIssue::notice(what).with_fix(reassign(user, &access.acts_as)));
+            issues.push(PreflightIssue::notice(message).with_fix(reassign(user, &access.acts_as)));
         }
     }
-    found
+    issues
 }
 
 /// Two users that act as different roles in one database.
@@ -179,56 +180,56 @@ impl Comparison<'_> {
                 }
             }
         }
-        let mut found = Vec::new();
+        let mut issues = Vec::new();
         let cannot_use = format!("in the database `{database}`, `{}` cannot use", to.name);
         if !owned.is_empty() {
-            let what = format!("{cannot_use} what `{has}` owns: {}", named(owned.clone()));
-            found.push(PreflightIssue::missing(what, self.sharing()));
+            let message = format!("{cannot_use} what `{has}` owns: {}", named(owned.clone()));
+            issues.push(PreflightIssue::missing(message, self.sharing()));
         }
         if !granted.is_empty() {
             grants.truncate(MAX_STATEMENTS);
-            let what = format!("{cannot_use} what is granted to `{has}`: {}", named(granted));
-            found.push(PreflightIssue::missing(what, grants.join("; ")));
+            let message = format!("{cannot_use} what is granted to `{has}`: {}", named(granted));
+            issues.push(PreflightIssue::missing(message, grants.join("; ")));
         }
         for row in query(session, FUTURE, &[&has, &lacks]).await? {
             if row.get::<_, bool>(0) && owned.is_empty() {
-                let what = format!(
-                    "in the database `{database}`, what a migration creates as `{}` belongs to `{has}`, and `{}` cannot alter \
-                     or perhaps even read it",
+                let message = format!(
+                    "in the database `{database}`, objects that a migration creates as `{}` belong to `{has}`, and `{}` cannot alter \
+                     them and may not be able to read them",
                     from.name, to.name
                 );
-                found.push(PreflightIssue::notice(what).with_fix(self.sharing()));
+                issues.push(PreflightIssue::notice(message).with_fix(self.sharing()));
             }
             let defaults: Vec<String> = row.get(1);
             if !defaults.is_empty() {
-                let what = format!(
+                let message = format!(
                     "in the database `{database}`, new objects are granted to `{has}` and not to `{lacks}`"
                 );
-                found.push(PreflightIssue::notice(what).with_fix(defaults.join("; ")));
+                issues.push(PreflightIssue::notice(message).with_fix(defaults.join("; ")));
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 
-    /// The same for a database that refuses the administrative user.
+    /// Estimates the result of [`Self::inspect`] for a database that the admin user cannot connect to.
     async fn estimate(&self, pair: &UserPair<'_>, refusal: &Fault) -> Result<Vec<PreflightIssue>, Fault> {
         let (Switch { from, to }, database) = (self.switch, self.database);
         let (has, lacks) = (from.acts_as(database), to.acts_as(database));
         let rows = query(pair.session(), UNSHARED, &[&has, &lacks, &database]).await?;
         let tables: i64 = rows.first().map_or(0, |row| row.get(0));
         let admin = escape_identifier(&pair.server.admin.principal);
-        let admit = format!("GRANT CONNECT ON DATABASE {} TO {admin}", escape_identifier(database));
-        let closed = format!("Revolve cannot inspect the database `{database}`: {refusal}");
-        let mut found = vec![PreflightIssue::notice(closed).with_fix(admit.clone())];
+        let grant_connect = format!("GRANT CONNECT ON DATABASE {} TO {admin}", escape_identifier(database));
+        let notice = format!("Revolve cannot inspect the database `{database}`: {refusal}");
+        let mut issues = vec![PreflightIssue::notice(notice).with_fix(grant_connect.clone())];
         if tables > 0 {
-            let what =
+            let message =
                 format!("in the database `{database}`, `{}` cannot use {tables} tables of `{has}`", to.name);
-            found.push(PreflightIssue::missing(
-                what,
-                if from.owns_objects(database) { self.sharing() } else { admit },
+            issues.push(PreflightIssue::missing(
+                message,
+                if from.owns_objects(database) { self.sharing() } else { grant_connect },
             ));
         }
-        Ok(found)
+        Ok(issues)
     }
 
     /// The statements that make both users act as the shared role, and give it their objects.
@@ -253,8 +254,8 @@ impl Comparison<'_> {
     }
 }
 
-fn reassign(user: &RoleProfile, heir: &str) -> String {
-    format!("REASSIGN OWNED BY {} TO {}", user.quoted(), escape_identifier(heir))
+fn reassign(user: &RoleProfile, new_owner: &str) -> String {
+    format!("REASSIGN OWNED BY {} TO {}", user.quoted(), escape_identifier(new_owner))
 }
 
 fn named(mut objects: Vec<String>) -> String {

@@ -1,4 +1,4 @@
-//! What the shared catalogue says about one of two alternating users, in every database.
+//! Reads the attributes, settings and database access of one alternating user from the shared catalogue.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ impl RoleProfile {
         Ok(Some(profile))
     }
 
-    /// A role as `CREATE ROLE` leaves it.
+    /// Returns the profile of a newly created role.
     pub fn empty(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_is_written_as_postgresql_reads_it_and_stays_text() {
+    fn setting_names_and_values_are_quoted() {
         let alter = |database: Option<&str>, name: &str, value| {
             let setting = RoleSetting { database: database.map(str::to_owned), name: name.to_owned() };
             RoleProfile::empty("a").alter(&setting, value)

@@ -1,5 +1,5 @@
-//! Creates the second user, or brings it in line with the first. It becomes a member of the first and acts as the same role, so it
-//! gains exactly what the first has. No statement changes the first user.
+//! Creates the second user, or brings it in line with the first. It becomes a member of the first and acts as the same
+//! role, so it gains exactly what the first has. No statement changes the first user.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::answer;
 
-/// Empty if there is nothing to repair. `second` is `None` if that role does not exist.
+/// Returns the statements that repair the second user, if any. `second` is `None` if that role does not exist.
 pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>) -> Vec<String> {
     let absent = RoleProfile::empty(name);
     let mut statements = Vec::new();
@@ -30,18 +30,18 @@ pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>)
     } else if follows_first && !second.is_member_of(&first.name) {
         statements.push(format!("GRANT {} TO {quoted}", first.quoted()));
     }
-    let mut wanted = first.settings.clone();
-    wanted.retain(|setting, _| setting.name != ROLE_SETTING);
+    let mut desired = first.settings.clone();
+    desired.retain(|setting, _| setting.name != ROLE_SETTING);
     if follows_first {
-        wanted.extend(role_settings(first));
+        desired.extend(role_settings(first));
     }
-    for (setting, value) in &wanted {
+    for (setting, value) in &desired {
         if second.settings.get(setting) != Some(value) {
             statements.push(second.alter(setting, Some(value)));
         }
     }
     for setting in second.settings.keys() {
-        if !wanted.contains_key(setting) && (follows_first || setting.name != ROLE_SETTING) {
+        if !desired.contains_key(setting) && (follows_first || setting.name != ROLE_SETTING) {
             statements.push(second.alter(setting, None));
         }
     }
@@ -54,7 +54,7 @@ pub fn statements(first: &RoleProfile, name: &str, second: Option<&RoleProfile>)
     statements
 }
 
-/// Runs the statements that the administrative user may run, and returns the others.
+/// Runs the statements, and returns an issue for each one that the admin user may not run.
 pub async fn run(
     pair: &UserPair<'_>,
     statements: &[String],
@@ -88,11 +88,11 @@ pub async fn run(
 /// The `role` settings that make another user act as `first` does, in every database.
 fn role_settings(first: &RoleProfile) -> BTreeMap<RoleSetting, String> {
     let everywhere = RoleSetting::role(None);
-    let usual =
+    let default_role =
         first.settings.get(&everywhere).filter(|role| first.is_member_of(role)).unwrap_or(&first.name);
-    let mut settings = BTreeMap::from([(everywhere, usual.clone())]);
+    let mut settings = BTreeMap::from([(everywhere, default_role.clone())]);
     for (database, access) in &first.databases {
-        if access.acts_as != *usual {
+        if access.acts_as != *default_role {
             settings.insert(RoleSetting::role(Some(database)), access.acts_as.clone());
         }
     }

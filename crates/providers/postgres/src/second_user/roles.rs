@@ -1,4 +1,4 @@
-//! Compares what two users have throughout the cluster: attributes, memberships, settings and the right to connect.
+//! Compares the cluster-wide properties of two users: attributes, memberships, settings and the right to connect.
 
 use std::collections::BTreeSet;
 
@@ -8,46 +8,49 @@ use provider_sdk::{Fault, PreflightIssue};
 use super::{Switch, profile::ROLE_SETTING};
 use crate::{admin_session::AdminSession, catalog::query};
 
-/// Attributes and memberships count for the role that a session acts as, which need not be the user itself.
+/// Compares the attributes and memberships of the roles that sessions act as, which need not be the users themselves.
 pub async fn check(
     session: &AdminSession,
     switch: Switch<'_>,
     databases: &[String],
 ) -> Result<Vec<PreflightIssue>, Fault> {
     let Switch { from, to } = switch;
-    let mut found = memberships(session, &from.name, &to.name, "MEMBER").await?;
+    let mut issues = memberships(session, &from.name, &to.name, "MEMBER").await?;
     let acting: BTreeSet<(&str, &str)> =
         databases.iter().map(|it| (from.acts_as(it), to.acts_as(it))).collect();
     for (has, lacks) in acting {
         if has != lacks {
-            found.extend(attributes(session, has, lacks).await?);
-            found.extend(memberships(session, has, lacks, "USAGE").await?);
+            issues.extend(attributes(session, has, lacks).await?);
+            issues.extend(memberships(session, has, lacks, "USAGE").await?);
         }
     }
     if from.can_replicate && !to.can_replicate {
-        found.push(lacks_attribute(&from.name, &to.name, "REPLICATION"));
+        issues.push(lacks_attribute(&from.name, &to.name, "REPLICATION"));
     }
     if to.connection_limit >= 0 && (from.connection_limit < 0 || to.connection_limit < from.connection_limit)
     {
-        let what = format!("`{}` has a lower connection limit than `{}`", to.name, from.name);
+        let message = format!("`{}` has a lower connection limit than `{}`", to.name, from.name);
         let fix = format!("ALTER ROLE {} CONNECTION LIMIT {}", to.quoted(), from.connection_limit);
-        found.push(PreflightIssue::refused(what).with_fix(fix));
+        issues.push(PreflightIssue::refused(message).with_fix(fix));
     }
-    Ok(found)
+    Ok(issues)
 }
 
 /// A setting that only the next user has changes the application's behaviour as much as one that it lacks.
 pub fn check_settings(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
     let settings: BTreeSet<_> = from.settings.keys().chain(to.settings.keys()).collect();
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     for setting in settings {
-        let wanted = from.settings.get(setting);
-        if setting.name != ROLE_SETTING && wanted != to.settings.get(setting) {
-            let what = format!("`{}` and `{}` differ in the setting `{}`", from.name, to.name, setting.name);
-            found.push(PreflightIssue::refused(what).with_fix(to.alter(setting, wanted.map(String::as_str))));
+        let expected = from.settings.get(setting);
+        if setting.name != ROLE_SETTING && expected != to.settings.get(setting) {
+            let message =
+                format!("`{}` and `{}` differ in the setting `{}`", from.name, to.name, setting.name);
+            issues.push(
+                PreflightIssue::refused(message).with_fix(to.alter(setting, expected.map(String::as_str))),
+            );
         }
     }
-    found
+    issues
 }
 
 pub fn check_connect(Switch { from, to }: Switch<'_>) -> Vec<PreflightIssue> {
@@ -92,17 +95,17 @@ async fn memberships(
         FROM pg_roles AS has, pg_roles AS lacks, pg_auth_members JOIN pg_roles AS granted ON granted.oid = roleid \
         WHERE has.rolname = $1 AND lacks.rolname = $2 AND member = has.oid \
             AND pg_has_role(has.oid, roleid, $3::text) AND NOT pg_has_role(lacks.oid, roleid, $3::text) ORDER BY 1";
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     for row in query(session, QUERY, &[&has, &lacks, &kind]).await? {
         let (role, is_member, inherits_by_grant): (&str, bool, bool) = (row.get(0), row.get(1), row.get(2));
         let grant = format!("GRANT {} TO {}", escape_identifier(role), escape_identifier(lacks));
         let not_inherited = format!("`{has}` inherits the privileges of `{role}`, and `{lacks}` does not");
-        let (what, fix) = match (is_member, inherits_by_grant) {
+        let (message, fix) = match (is_member, inherits_by_grant) {
             (false, _) => (format!("`{has}` is a member of `{role}`, and `{lacks}` is not"), grant),
             (true, true) => (not_inherited, format!("{grant} WITH INHERIT TRUE")),
             (true, false) => (not_inherited, format!("ALTER ROLE {} INHERIT", escape_identifier(lacks))),
         };
-        found.push(PreflightIssue::refused(what).with_fix(fix));
+        issues.push(PreflightIssue::refused(message).with_fix(fix));
     }
-    Ok(found)
+    Ok(issues)
 }
