@@ -1,4 +1,4 @@
-//! Accounts as the server keeps them. One name has an account for each host, or pattern of hosts, that it may come from.
+//! Reads accounts from the server. A user name has one account for each host or host pattern that it may connect from.
 
 use mysql_async::Error;
 use provider_sdk::Fault;
@@ -10,21 +10,20 @@ use crate::{
     session::Session,
 };
 
-/// What is known of a server that accounts are changed at.
+/// The version and settings of a server that affect account changes.
 #[derive(Clone, Debug)]
 pub struct ServerInfo {
     pub dialect: Dialect,
-    /// The first two numbers of its version.
+    /// Major and minor version.
     pub version: (u32, u32),
-    /// Seconds since 1970 by its clock.
+    /// Unix time in seconds by the server's clock.
     pub now: u64,
-    /// Whether it takes no changes.
     pub read_only: bool,
-    /// Days after which a password ends, unless its account says otherwise; 0 for never.
+    /// Days after which a password expires, unless its account overrides it. 0 means never.
     pub lifetime: i64,
     /// Consecutive failed logins after which MariaDB blocks a user.
     pub refusals: Option<u64>,
-    /// The plugins that check passwords and therefore let the server refuse every hash.
+    /// The active password validation plugins, if they make the server reject hashed passwords.
     pub checkers: Option<String>,
 }
 
@@ -42,7 +41,7 @@ pub enum Dialect {
 }
 
 pub async fn facts(session: &mut Session) -> Result<ServerInfo, Fault> {
-    // A reader of Amazon Aurora shows by its storage alone that it takes no changes.
+    // An Amazon Aurora reader shows that it is read-only only through `innodb_read_only`.
     const QUERY: &str = "SELECT VERSION(), UNIX_TIMESTAMP(), CAST(@@read_only AS CHAR), CAST(@@innodb_read_only AS CHAR), \
         CAST(@@default_password_lifetime AS SIGNED)";
     const CHECKERS: &str = "SELECT GROUP_CONCAT(PLUGIN_NAME) FROM information_schema.PLUGINS \
@@ -50,7 +49,7 @@ pub async fn facts(session: &mut Session) -> Result<ServerInfo, Fault> {
     let unsent = |error: Error| answer::unsent(&error);
     let rows = session.rows(QUERY).await.map_err(unsent)?;
     let (version, now, server, storage, lifetime): (String, u64, String, String, i64) =
-        rows.into_iter().next().ok_or_else(|| Fault::retryable("the server answered no row"))?;
+        rows.into_iter().next().ok_or_else(|| Fault::retryable("the server returned no row"))?;
     let read_only = [server, storage].iter().any(|setting| !["0", "OFF"].contains(&setting.as_str()));
     let dialect = if version.contains("MariaDB") { Dialect::MariaDb } else { Dialect::MySql };
     let (mut checkers, mut refusals) = (None, None);
@@ -67,12 +66,12 @@ pub async fn facts(session: &mut Session) -> Result<ServerInfo, Fault> {
 pub struct Account {
     pub host: String,
     pub is_locked: bool,
-    /// Whether it was Revolve that ended it: it is opened again together with the one that was declared.
+    /// Whether Revolve retired the account. If so, it is unlocked again together with the declared one.
     pub is_ended: bool,
     /// Whether it requires TLS or a client certificate.
     pub needs_tls: bool,
     pub needs_certificate: bool,
-    /// Days after which its password ends; the server's default where there is none, 0 for never.
+    /// Days after which the password expires. `None` means the server's default, and 0 means never.
     pub lifetime: Option<i64>,
     /// Consecutive failed logins after which MySQL locks it for some days.
     pub refusals: Option<u64>,
@@ -81,29 +80,30 @@ pub struct Account {
 }
 
 impl Account {
-    /// Whether `password` opens it, locked or not; `None` if no hash tells.
+    /// Whether `password` matches, even if the account is locked. `None` if the hashes cannot be compared.
     pub fn takes(&self, password: &str) -> Option<bool> {
-        let seen: Vec<Option<bool>> = self.methods.iter().map(|method| method.takes(password)).collect();
-        if seen.contains(&Some(true)) {
+        let results: Vec<Option<bool>> = self.methods.iter().map(|method| method.takes(password)).collect();
+        if results.contains(&Some(true)) {
             return Some(true);
         }
-        (!seen.contains(&None)).then_some(false)
+        (!results.contains(&None)).then_some(false)
     }
 
-    /// Whether this account and `other` have a password in common: hashes without a salt tell.
+    /// Whether this account and `other` have a password in common. Equal unsalted hashes show that.
     pub fn shares_with(&self, other: &Self) -> bool {
-        let has = |method: &&Method| !method.stored.is_empty() && !method.is_passwordless();
-        self.methods.iter().filter(has).any(|method| other.methods.contains(method))
+        let has_password = |method: &&Method| !method.stored.is_empty() && !method.is_passwordless();
+        self.methods.iter().filter(has_password).any(|method| other.methods.contains(method))
     }
 
-    /// Whether `other`, of the same name, gets and loses passwords together with this one: it has the same, or was ended with it.
+    /// Whether `other`, an account of the same user, is rotated together with this one: it has the same password, or
+    /// Revolve retired it.
     pub fn moves_with(&self, other: &Self, current: Option<&str>) -> bool {
         other.is_ended
             || self.shares_with(other)
             || current.is_some_and(|password| !other.is_locked && other.takes(password) == Some(true))
     }
 
-    /// Its authentication plugin, if Revolve knows that hash.
+    /// Returns the account's plugin if Revolve knows its hash, otherwise [`NATIVE`].
     pub fn plugin(&self) -> &str {
         let known = self.methods.iter().find(|method| method.is_known());
         known.map_or(NATIVE, |method| &method.plugin)
@@ -115,13 +115,14 @@ impl Account {
         unknown.map(|method| method.plugin.as_str())
     }
 
-    /// Whether MariaDB lets clients in by one of several passwords. Of newer plugins most clients try one alone.
+    /// Whether clients can log in to MariaDB with any of several passwords. With newer plugins, most clients try only
+    /// one.
     pub fn keeps_several(&self) -> bool {
         self.plugin() == NATIVE
     }
 
-    /// The methods after adding `password`. If the account can hold several, the others stay until an old one is retired. A
-    /// locked account keeps none: they were retired.
+    /// The methods after adding `password`. If the account can hold several, the others stay until an old one is
+    /// retired. A locked account keeps none: they were retired.
     pub fn with(&self, password: &str) -> Vec<Method> {
         if !self.is_locked && self.takes(password) == Some(true) {
             return self.methods.clone();
@@ -132,8 +133,8 @@ impl Account {
         all
     }
 
-    /// The methods after removing `old` and keeping `survivor`. If the survivor is the newest, all other passwords go too,
-    /// since they are unrecorded. An older survivor means a rollback.
+    /// The methods after removing `old` and keeping `survivor`. If the survivor is the newest, all other passwords go
+    /// too, since they are unrecorded. An older survivor means a rollback.
     pub fn without(&self, old: &str, survivor: &str) -> Vec<Method> {
         let newest = self.methods.iter().find(|method| !method.is_passwordless());
         let is_newest = newest.is_some_and(|method| method.takes(survivor) == Some(true));
@@ -145,16 +146,16 @@ impl Account {
             };
             method.is_passwordless() || !unwanted
         };
-        let mut left: Vec<Method> = self.methods.iter().filter(stays).cloned().collect();
-        if left.iter().all(Method::is_passwordless) {
-            left.insert(0, Method::password(self.plugin(), survivor));
+        let mut remaining: Vec<Method> = self.methods.iter().filter(stays).cloned().collect();
+        if remaining.iter().all(Method::is_passwordless) {
+            remaining.insert(0, Method::password(self.plugin(), survivor));
         }
-        left
+        remaining
     }
 }
 
 pub async fn named(session: &mut Session, dialect: Dialect, name: &str) -> Result<Vec<Account>, Fault> {
-    // Roles of MariaDB have no host.
+    // MariaDB roles have no host.
     const MARIADB: &str =
         "SELECT Host, Priv FROM mysql.global_priv WHERE User = ? AND Host <> '' ORDER BY Host";
     const MYSQL: &str = "SELECT Host, account_locked = 'Y', ssl_type, password_lifetime, plugin, authentication_string, \
@@ -174,14 +175,14 @@ pub async fn named(session: &mut Session, dialect: Dialect, name: &str) -> Resul
     }
 }
 
-/// The account of the declared host, and the others.
+/// Splits accounts into the one for the declared host and the others.
 pub fn declared(mut all: Vec<Account>, host: &str) -> (Option<Account>, Vec<Account>) {
     let at = all.iter().position(|account| account.host.eq_ignore_ascii_case(host));
     (at.map(|at| all.remove(at)), all)
 }
 
-/// Host, whether it is locked, what it needs of TLS, lifetime, plugin, hash, hash of the password before, whether Revolve ended it,
-/// refusals.
+/// A row of `mysql.user`: host, locked flag, TLS requirement, password lifetime, plugin, hash, previous password's
+/// hash, whether Revolve retired it, and the failed login limit.
 type InMySql = (String, bool, String, Option<i64>, String, Option<String>, Option<String>, bool, Option<u64>);
 
 impl From<InMySql> for Account {
@@ -207,7 +208,7 @@ struct Row {
     plugin: String,
     #[serde(default)]
     authentication_string: String,
-    /// Where there are several methods, all of them; one that is empty stands for the two fields above.
+    /// All methods, if there are several. An empty entry stands for the two fields above.
     #[serde(default)]
     auth_or: Vec<Alternative>,
     #[serde(default)]
@@ -226,9 +227,8 @@ struct Alternative {
 }
 
 fn read(host: String, text: &str) -> Result<Account, Fault> {
-    let row: Row = serde_json::from_str(text).map_err(|_| {
-        Fault::permanent("`mysql.global_priv` holds something else than MariaDB 10.4 to 11 write")
-    })?;
+    let row: Row = serde_json::from_str(text)
+        .map_err(|_| Fault::permanent("`mysql.global_priv` is not in the format of MariaDB 10.4 to 11"))?;
     let plugin = if row.plugin.is_empty() { NATIVE.to_owned() } else { row.plugin };
     let first = Method::new(plugin, row.authentication_string);
     let mut methods: Vec<Method> = row
@@ -256,7 +256,7 @@ fn read(host: String, text: &str) -> Result<Account, Fault> {
     })
 }
 
-/// The account's name as statements have it: between backticks nothing but the backtick is special.
+/// Quotes an account name for a statement. Between backticks, only the backtick is special.
 pub fn quoted(name: &str, host: &str) -> String {
     format!("{}@{}", identifier(name), identifier(host))
 }
@@ -265,7 +265,7 @@ pub fn identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// A text in a statement, in a session where backslashes escape.
+/// Quotes a string literal for a session in which backslashes are escapes.
 pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
@@ -284,7 +284,7 @@ mod tests {
         Account { methods, ..Account::default() }
     }
 
-    /// Which of these open it.
+    /// Returns which of the passwords `1`, `2` and `3` the methods accept.
     fn opened(methods: Vec<Method>) -> Vec<&'static str> {
         let account = Account { methods, ..Account::default() };
         ["1", "2", "3"].into_iter().filter(|password| account.takes(password) == Some(true)).collect()
@@ -315,16 +315,16 @@ mod tests {
     }
 
     #[test]
-    fn passwords_stay_beside_the_new_one_until_an_old_one_ends() {
+    fn passwords_stay_beside_the_new_one_until_an_old_one_is_retired() {
         let two = account(NATIVE, &["1", "2"]);
         let mut three = Account { methods: two.with("3"), ..two };
         assert_eq!(opened(three.methods.clone()), ["1", "2", "3"]);
         assert_eq!(three.with("3"), three.methods, "repeated");
-        assert_eq!(opened(three.without("2", "3")), ["3"], "nobody has recorded the other");
-        assert_eq!(opened(three.without("3", "2")), ["1", "2"], "taken back");
+        assert_eq!(opened(three.without("2", "3")), ["3"], "the unrecorded password is removed too");
+        assert_eq!(opened(three.without("3", "2")), ["1", "2"], "rolled back");
         three.is_locked = true;
         assert_eq!(opened(three.with("3")), ["3"]);
-        assert_eq!(opened(account(NATIVE, &["1"]).without("1", "2")), ["2"], "the survivor lives");
+        assert_eq!(opened(account(NATIVE, &["1"]).without("1", "2")), ["2"], "the survivor is added");
     }
 
     #[test]
@@ -334,12 +334,12 @@ mod tests {
             let next = Account { methods: one.with("2"), ..one };
             assert_eq!((next.plugin(), opened(next.methods.clone())), (plugin, vec!["2"]));
             assert_eq!(next.without("1", "2"), next.methods);
-            assert_eq!(opened(next.without("2", "1")), ["1"], "taken back");
+            assert_eq!(opened(next.without("2", "1")), ["1"], "rolled back");
         }
     }
 
     #[test]
-    fn what_needs_no_password_is_left_alone() {
+    fn passwordless_methods_are_kept() {
         let socket = Method::new("unix_socket", "");
         let mut account = account("ed25519", &["1"]);
         account.methods.insert(0, socket.clone());
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_with_one_password_are_known_by_their_hashes() {
+    fn a_shared_password_is_detected_by_its_hash() {
         let [one, other] = [&["1", "2"], &["2", "3"]].map(|passwords| account("ed25519", passwords));
         assert!(one.shares_with(&other) && !one.shares_with(&account("ed25519", &["3"])));
         let [new, unset] = [Method::new(NATIVE, ""), Method::new(NATIVE, "")]
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_texts_cannot_break_out() {
+    fn identifiers_and_literals_are_escaped() {
         assert_eq!(quoted("a`b", "%"), "`a``b`@`%`");
         assert_eq!(literal(r"a'b\"), r"'a''b\\'");
     }

@@ -23,43 +23,43 @@ const WATCHED_FOR: Duration = Duration::from_secs(1);
 /// How many sessions there are from each address.
 pub type Clients = BTreeMap<String, usize>;
 
-/// Closes the sessions of a user that were opened before this one, and returns once none is left.
+/// Terminates the sessions of a user that were opened before `session`, and returns once none is left.
 ///
-/// A session opened with an old password began before the password was ended, so before this call: none is missed. Those
-/// that come back with a new password are spared.
+/// A session that used an old password began before the password was retired, and so before this call: none is missed.
+/// Clients that reconnect with a new password are spared.
 pub async fn sever(session: &mut Session, username: &str) -> Result<u64, Fault> {
     const OPEN: &str = "SELECT ID, USER FROM information_schema.PROCESSLIST \
         WHERE ID < CONNECTION_ID() AND USER IN (?, ?)";
-    let mut seen = BTreeSet::<u64>::new();
-    let mut empty_looks = 0;
-    while empty_looks < EMPTY_LOOKS {
+    let mut terminated = BTreeSet::<u64>::new();
+    let mut empty_polls = 0;
+    while empty_polls < EMPTY_LOOKS {
         let open: Vec<(u64, String)> =
             session.rows_for(OPEN, (username, NOBODY_YET)).await.map_err(|error| answer::unsent(&error))?;
-        // The server compares without regard to case, and names do differ by it.
+        // The server's comparison ignores case, but user names are case-sensitive.
         let mut waiting = false;
         for (id, user) in open {
             if user == username {
                 kill(session, id).await?;
-                seen.insert(id);
+                terminated.insert(id);
                 waiting = true;
             }
-            // Its password may have been read before it was ended: it is waited for until it has a user.
+            // It may have read its password before that was retired, so wait until it has authenticated.
             waiting |= user == NOBODY_YET;
         }
-        empty_looks = if waiting { 0 } else { empty_looks + 1 };
-        if empty_looks < EMPTY_LOOKS {
+        empty_polls = if waiting { 0 } else { empty_polls + 1 };
+        if empty_polls < EMPTY_LOOKS {
             sleep(LOOK_AGAIN).await;
         }
     }
-    Ok(u64::try_from(seen.len()).unwrap_or(u64::MAX))
+    Ok(u64::try_from(terminated.len()).unwrap_or(u64::MAX))
 }
 
-/// Amazon RDS gives nobody the right to cut the sessions of others, but a procedure that does it.
+/// Amazon RDS does not grant the privilege to kill other users' sessions, but provides a procedure for it.
 async fn kill(session: &mut Session, id: u64) -> Result<(), Fault> {
     let mut killed = session.run(&format!("KILL CONNECTION {id}")).await;
     if killed.as_ref().is_err_and(|error| answer::code(error) == Some(answer::NOT_OWNER)) {
         let called = session.run(&format!("CALL mysql.rds_kill({id})")).await;
-        // Where there is no such procedure, the first answer says what is missing.
+        // If there is no such procedure, the first error says which privilege is missing.
         if !called
             .as_ref()
             .is_err_and(|error| answer::code(error).is_some_and(|code| answer::NO_PROCEDURE.contains(&code)))
@@ -73,13 +73,13 @@ async fn kill(session: &mut Session, id: u64) -> Result<(), Fault> {
     }
 }
 
-/// From where a user has opened sessions or done anything within the last `elapsed` seconds, and with how many sessions. It takes a
-/// second, in which sessions are seen that live for a moment.
+/// Counts by address the user's sessions that were opened or active in the last `elapsed` seconds. Samples for one
+/// second to catch short sessions.
 pub async fn recent(session: &mut Session, username: &str, elapsed: u64) -> Result<Clients, Fault> {
     const OPEN: &str = "SELECT ID, USER, HOST, COMMAND = 'Sleep', CAST(TIME AS SIGNED) FROM information_schema.PROCESSLIST \
         WHERE USER = ?";
     let end = Instant::now() + WATCHED_FOR;
-    let counted = connections(session, username).await?;
+    let initial_counts = connections(session, username).await?;
     let mut before = None;
     let mut seen = BTreeMap::<String, BTreeSet<u64>>::new();
     loop {
@@ -100,7 +100,7 @@ pub async fn recent(session: &mut Session, username: &str, elapsed: u64) -> Resu
     }
     let mut clients: Clients = seen.into_iter().map(|(host, ids)| (host, ids.len())).collect();
     for (host, count) in connections(session, username).await? {
-        let more = count.saturating_sub(counted.get(&host).copied().unwrap_or_default());
+        let more = count.saturating_sub(initial_counts.get(&host).copied().unwrap_or_default());
         if more > 0 {
             let seen = clients.entry(host).or_default();
             *seen = more.max(*seen);
@@ -109,8 +109,8 @@ pub async fn recent(session: &mut Session, username: &str, elapsed: u64) -> Resu
     Ok(clients)
 }
 
-/// How many connections a user has opened from each address since the server began to count. Nothing where it does not, or does not
-/// tell.
+/// Returns how many connections a user has opened from each address since the server began to count. Empty if the
+/// server does not count them or denies access.
 async fn connections(session: &mut Session, username: &str) -> Result<Clients, Fault> {
     const COUNTED: &str = "SELECT HOST, TOTAL_CONNECTIONS FROM performance_schema.accounts WHERE USER = ?";
     match session.rows_for::<(String, usize)>(COUNTED, (username,)).await {

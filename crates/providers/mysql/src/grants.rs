@@ -56,7 +56,7 @@ impl GrantSet {
         set
     }
 
-    /// Whether it has the privilege on this very object.
+    /// Whether the set has the privilege on exactly this object.
     pub fn has(&self, object: &str, name: &str, with_grant_option: bool) -> bool {
         self.privileges.iter().any(|(own, is_grantable)| {
             own.object == object

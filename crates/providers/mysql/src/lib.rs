@@ -1,7 +1,8 @@
-//! MariaDB and MySQL. MariaDB is given hashes computed here, so that no password stands in a statement; a login is proven by logging in;
-//! sessions are cut with `KILL CONNECTION`. Places are the servers, found by asking, and the accounts that a login opens.
+//! The MariaDB and MySQL provider. MariaDB receives hashes that are computed here, so no password appears in a
+//! statement. A login is verified by logging in with it. Sessions are terminated with `KILL CONNECTION`. The places of
+//! a target are its servers, including discovered ones, and the accounts that accept a login.
 //!
-//! What the administrative user needs is in docs/guides/mysql.md; [`Provider::preflight`] names what is missing.
+//! docs/guides/mysql.md lists the privileges that the admin user needs; [`Provider::preflight`] reports missing ones.
 
 mod accounts;
 mod activity;
@@ -46,14 +47,14 @@ use provider_sdk::{
     params::{Description, ParamError},
     preflight::pass,
     provider::{refuses_any_password, verify},
-    target::{TargetKind, protect_admin, refused},
+    target::{AccountNameError, StrategyError, TargetKind, protect_admin, refused},
 };
 use second_user::UserComparison;
 use session::{Connector, Session};
 use settings::{DESCRIPTION, Settings};
 use users::Users;
 
-/// Longest name of a user, in characters: more than MySQL takes, and as many as every MariaDB does.
+/// Maximum length of a user name in characters. Every MariaDB version accepts this many; MySQL accepts fewer.
 const USER_CHARACTERS: usize = 80;
 
 pub struct MySql;
@@ -67,7 +68,7 @@ impl TargetKind for MySql {
         Settings::parse(&target.params).map(drop)
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         supports(strategy)
     }
 
@@ -104,42 +105,46 @@ impl TargetKind for MySql {
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), String> {
+fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
         && first == second
     {
-        return Err(format!("alternating-users needs two users, not `{first}` twice"));
+        return Err(StrategyError::SameUserTwice { noun: "users", name: first.clone() });
     }
-    strategy.usernames().into_iter().try_for_each(check_user)
+    Ok(strategy.usernames().into_iter().try_for_each(check_user)?)
 }
 
-fn check_user(name: &str) -> Result<(), String> {
+fn check_user(name: &str) -> Result<(), AccountNameError> {
     match name.chars().count() {
-        0 => Err("the name of a user is empty".into()),
+        0 => Err(AccountNameError::Empty { noun: "a user" }),
         1..=USER_CHARACTERS if !name.contains('\0') => Ok(()),
-        _ => Err(format!("`{name}` cannot be a user: at most {USER_CHARACTERS} characters and no NUL")),
+        _ => Err(AccountNameError::invalid(
+            name,
+            "a user",
+            format!("at most {USER_CHARACTERS} characters and no NUL"),
+        )),
     }
 }
 
-/// One server, with those that share its accounts.
+/// A server, and the replicas and cluster members that share its accounts.
 #[derive(Debug)]
 struct Server {
     connector: Connector,
     admin: Login,
 }
 
-/// What the read-only checks have found.
+/// The result of the read-only checks.
 #[derive(Default)]
 struct Survey {
     obstacles: Vec<PreflightIssue>,
-    /// The users that log in at present.
+    /// The users that can currently log in.
     live: Vec<String>,
     /// How two alternating users differ.
     comparison: UserComparison,
 }
 
 impl Server {
-    /// The primary, as it is declared.
+    /// Returns the declared primary.
     fn primary(&self) -> &Endpoint {
         &self.connector.servers()[0]
     }
@@ -159,26 +164,27 @@ impl Server {
         Ok(Users { session, facts, host: self.user_host(), is_private })
     }
 
-    async fn survey(&self, wanted: Requirements<'_>) -> Result<Survey, Fault> {
+    async fn survey(&self, requirements: Requirements<'_>) -> Result<Survey, Fault> {
         let mut session = self.administer().await?;
         let admin = preflight::admin(&mut session).await?;
         let mut survey = Survey { obstacles: admin.obstacles(), ..Survey::default() };
         if !admin.reads_accounts() {
             return Ok(survey);
         }
-        if let Some(strategy) = wanted.strategy {
+        if let Some(strategy) = requirements.strategy {
             supports(strategy).map_err(Fault::permanent)?;
             if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy {
                 let host = self.user_host();
                 survey.comparison =
-                    second_user::compare(&mut session, &admin, [first, second], host, wanted.current).await?;
+                    second_user::compare(&mut session, &admin, [first, second], host, requirements.current)
+                        .await?;
             }
-            self.survey_users(&mut session, &admin, strategy, wanted, &mut survey).await?;
+            self.survey_users(&mut session, &admin, strategy, requirements, &mut survey).await?;
             survey
                 .obstacles
                 .extend(survey.comparison.obstacles(self.connector.settings().manages_second_user));
         }
-        for role in wanted.break_glass_roles {
+        for role in requirements.break_glass_roles {
             survey.obstacles.extend(preflight::of_lent(&mut session, &admin, role).await?);
         }
         Ok(survey)
@@ -189,29 +195,30 @@ impl Server {
         session: &mut Session,
         admin: &preflight::Admin,
         strategy: &Strategy,
-        wanted: Requirements<'_>,
+        requirements: Requirements<'_>,
         Survey { obstacles: found, live, comparison }: &mut Survey,
     ) -> Result<(), Fault> {
         let network = &self.connector.settings().network;
-        let own = Connection {
+        let connection = Connection {
             has_tls: network.tls.is_enabled(),
             has_certificate: self.connector.has_certificate(),
         };
-        let (host, facts) = (self.user_host(), &admin.facts);
+        let (host, server_info) = (self.user_host(), &admin.facts);
         let overlaps = matches!(strategy, Strategy::Overlapping { .. });
-        found.extend(preflight::of_policy(facts, overlaps, network.is_private()));
+        found.extend(preflight::of_policy(server_info, overlaps, network.is_private()));
         for name in strategy.usernames() {
-            if name == self.admin.principal && !wanted.is_own_login {
+            if name == self.admin.principal && !requirements.is_own_login {
                 return Err(Fault::permanent(format!(
-                    "`{name}` is the administrative user and cannot end itself"
+                    "`{name}` is the administrative user and cannot revoke its own login"
                 )));
             }
-            let all = accounts::named(session, facts.dialect, name).await?;
+            let all = accounts::named(session, server_info.dialect, name).await?;
             let (account, others) = accounts::declared(all, host);
-            let current = wanted.current.filter(|current| current.principal == name).map(Login::password);
+            let current =
+                requirements.current.filter(|current| current.principal == name).map(Login::password);
             // The comparison reports a missing second user, with everything that it needs.
             if account.is_some() || comparison.is_equal() {
-                found.extend(preflight::of_account(name, host, account.as_ref(), own));
+                found.extend(preflight::of_account(name, host, account.as_ref(), connection));
                 found.extend(preflight::namesakes(
                     name,
                     account.as_ref(),
@@ -226,10 +233,10 @@ impl Server {
                 found.extend(
                     std::iter::once(&account)
                         .chain(together)
-                        .filter_map(|one| preflight::of_overlap(name, one, facts, overlaps)),
+                        .filter_map(|one| preflight::of_overlap(name, one, server_info, overlaps)),
                 );
-                found.extend(preflight::of_refusals(name, &account, facts, strategy));
-                found.extend(preflight::of_lifetime(name, &account, facts, wanted.lifetime));
+                found.extend(preflight::of_refusals(name, &account, server_info, strategy));
+                found.extend(preflight::of_lifetime(name, &account, server_info, requirements.lifetime));
                 live.extend((!account.is_locked).then(|| name.to_owned()));
             }
         }
@@ -241,51 +248,51 @@ impl Server {
     }
 
     /// Checks that the server rejects a wrong password. It may count failed logins until one succeeds.
-    async fn refuses_any(&self, name: &str, wanted: Requirements<'_>) -> Result<(), Fault> {
+    async fn refuses_any(&self, name: &str, requirements: Requirements<'_>) -> Result<(), Fault> {
         let checked = refuses_any_password(self, &anyone(name)).await;
-        if let Some(current) = wanted.current.filter(|current| current.principal == name) {
+        if let Some(current) = requirements.current.filter(|current| current.principal == name) {
             self.probe(current).await;
         }
         checked
     }
 
-    /// Switches a role on for a temporary user from its next login on. It does that itself: for others it would take the right to
-    /// write to the tables of accounts.
+    /// Sets a temporary user's default role, which is active from its next login. The user runs the statement itself,
+    /// because setting another user's default role needs write access to the grant tables.
     async fn switch_on(&self, temporary: &TemporaryUser) -> Result<(), Fault> {
         let login = &temporary.login;
         let opened = self.connector.open(self.primary(), login, None).await;
-        let mut own = opened.map_err(|error| match answer::login_refused(&error) {
+        let mut session = opened.map_err(|error| match answer::login_refused(&error) {
             Probe::Unknown(fault) => fault,
-            Probe::Refused(why) | Probe::Admitted(why) => Fault::retryable(why),
-            Probe::Live | Probe::Unasked(_) => Fault::retryable("there is no session"),
+            Probe::Refused(reason) | Probe::Admitted(reason) => Fault::retryable(reason),
+            Probe::Live | Probe::Unasked(_) => Fault::retryable("failed to open a session"),
         })?;
         let statement = format!("SET DEFAULT ROLE {}", identifier(&temporary.role));
-        own.run(&statement).await.map_err(|error| answer::sent(&error))
+        session.run(&statement).await.map_err(|error| answer::sent(&error))
     }
 }
 
 #[async_trait]
 impl Provider for Server {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let Survey { obstacles: mut found, live, .. } = self.survey(wanted).await?;
-        found.extend(self.hidden_sessions().await?.map(PreflightIssue::notice));
-        found.extend(self.connector.settings().network.tls.unverified_notice());
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let Survey { obstacles: mut issues, live, .. } = self.survey(requirements).await?;
+        issues.extend(self.hidden_sessions().await?.map(PreflightIssue::notice));
+        issues.extend(self.connector.settings().network.tls.unverified_notice());
         for name in live {
-            match self.refuses_any(&name, wanted).await {
+            match self.refuses_any(&name, requirements).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
-                    found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
+                    issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
                 checked => checked?,
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        let Survey { obstacles, live, comparison } = self.survey(wanted).await?;
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        let Survey { obstacles, live, comparison } = self.survey(requirements).await?;
         pass(&obstacles)?;
         for name in live {
-            self.refuses_any(&name, wanted).await?;
+            self.refuses_any(&name, requirements).await?;
         }
         if comparison.is_equal() {
             return Ok(());
@@ -294,7 +301,7 @@ impl Provider for Server {
         let mut users = self.users().await?;
         comparison.repair(&mut users.session, users.facts.dialect).await?;
         drop(users);
-        pass(&self.survey(wanted).await?.comparison.obstacles(false))
+        pass(&self.survey(requirements).await?.comparison.obstacles(false))
     }
 
     async fn probe(&self, login: &Login) -> Probe {
@@ -308,19 +315,19 @@ impl Provider for Server {
         Ok(Verification { note, places })
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        self.users().await?.install(installing).await
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        self.users().await?.install(request).await
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        self.protect_admin(ending)?;
-        let survivor = ending.survivor.filter(|survivor| survivor.principal == ending.login.principal);
-        self.users().await?.retire(ending.login, survivor).await
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.protect_admin(request)?;
+        let survivor = request.survivor.filter(|survivor| survivor.principal == request.login.principal);
+        self.users().await?.retire(request.login, survivor).await
     }
 
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(ending)?;
-        self.cut(&ending.login.principal).await
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(request)?;
+        self.cut(&request.login.principal).await
     }
 
     fn topology(&self) -> Option<&dyn Topology> {
@@ -350,9 +357,13 @@ impl Topology for Server {
         self.probe_each(login).await
     }
 
-    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(ending)?;
-        self.cut_late(&ending.login.principal, places).await
+    async fn sever_at(
+        &self,
+        request: &RetireRequest<'_>,
+        places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(request)?;
+        self.cut_late(&request.login.principal, places).await
     }
 }
 
@@ -365,19 +376,20 @@ impl TemporaryUsers for Server {
         };
         let mut session = self.administer().await?;
         let admin = preflight::admin(&mut session).await?;
-        let mut found = admin.obstacles();
+        let mut issues = admin.obstacles();
         if admin.reads_accounts() {
-            found.extend(permissions::obstacles(&mut session, &admin, &grants).await?);
+            issues.extend(permissions::obstacles(&mut session, &admin, &grants).await?);
         }
-        found.extend(permissions::of_database(self.connector.settings().database.as_deref(), &grants));
-        Ok(found)
+        issues.extend(permissions::of_database(self.connector.settings().database.as_deref(), &grants));
+        Ok(issues)
     }
 
     async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
         const ON_DATA: [&str; 5] = ["SELECT", "INSERT", "UPDATE", "DELETE", "ALL PRIVILEGES"];
         let is_global = |right: &String| {
-            let (what, on) = right.split_once(" on ").unwrap_or_default();
-            ON_DATA.contains(&what) && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|it| on.starts_with(it))
+            let (privilege, object) = right.split_once(" on ").unwrap_or_default();
+            ON_DATA.contains(&privilege)
+                && ["*.* ", "`%`.* ", "`mysql`."].iter().any(|it| object.starts_with(it))
         };
         Ok(self.list_rights(&[role.to_owned()].into()).await?.into_values().flatten().find(is_global))
     }
@@ -385,7 +397,7 @@ impl TemporaryUsers for Server {
     async fn install_user(&self, temporary: &TemporaryUser) -> Result<String, Fault> {
         if let Some(may) = &temporary.may {
             pass(&self.check_permissions(may).await?)?;
-            let grants = TableGrant::all(may).expect("what cannot be granted is an obstacle");
+            let grants = TableGrant::all(may).expect("`check_permissions` has validated the grants");
             return self.users().await?.install_with_grants(temporary, &grants).await;
         }
         let roles = std::slice::from_ref(&temporary.role);
@@ -393,11 +405,11 @@ impl TemporaryUsers for Server {
             self.survey(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
         pass(&survey.obstacles)?;
         let mut users = self.users().await?;
-        let said = users.install_temporary(temporary).await?;
+        let note = users.install_temporary(temporary).await?;
         if users.facts.dialect == Dialect::MariaDb {
             self.switch_on(temporary).await?;
         }
-        Ok(said)
+        Ok(note)
     }
 
     async fn remove_user(&self, principal: &str, role: &str) -> Result<String, Fault> {
@@ -436,7 +448,7 @@ impl Inspector for Server {
     }
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
-        // Roles have no host; the others are the server's own.
+        // Skips roles, which have no host, and the server's built-in users.
         const QUERY: &str = "SELECT User FROM mysql.user WHERE Host = ? AND Host <> '' \
             AND User <> ? AND User <> '' AND User NOT LIKE 'mysql.%' AND User <> 'mariadb.sys' ORDER BY User";
         let mut session = self.administer().await?;
@@ -453,7 +465,7 @@ impl Inspector for Server {
     }
 }
 
-/// A login of a user, for its name.
+/// Returns a login for the user `name` with a random password.
 fn anyone(name: &str) -> Login {
     Login::new(name, Password::generate(&SecretPolicy::default()))
 }
@@ -463,7 +475,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_that_cannot_be_are_refused_when_they_are_declared() {
+    fn duplicate_and_invalid_user_names_are_rejected() {
         let twice = Strategy::AlternatingUsers { usernames: ["app".into(), "app".into()] };
         assert!(supports(&twice).is_err());
         for bad in ["", "a\0b", &"x".repeat(81)] {

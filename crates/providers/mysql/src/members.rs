@@ -11,15 +11,15 @@ use tokio::{net::lookup_host, time::timeout};
 
 use crate::{accounts, accounts::Dialect, answer, session::Session, settings::Settings};
 
-/// How long names of servers are looked up, to know those that have been declared.
+/// Timeout for resolving host names, which is done to recognize declared servers.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(2);
 
-/// How a member stands to its Galera cluster.
+/// Shows a member's status in its Galera cluster.
 const STATUS: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_status'";
-/// Tells whether it is in a group, as InnoDB Cluster makes one.
+/// Shows whether the server is in a replication group, as in InnoDB Cluster.
 const GROUP: &str = "SHOW GLOBAL VARIABLES LIKE 'group_replication_group_name'";
 
-/// The servers beside the one that answers, without those in `endpoints`.
+/// The other servers that a server reports, without those in `endpoints`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     pub found: Vec<Endpoint>,
@@ -37,18 +37,18 @@ impl Members {
 
     /// Warns of servers that Revolve cannot locate.
     pub fn nameless(&self) -> Option<String> {
-        let these = match self.nameless {
+        let servers = match self.nameless {
             0 => return None,
-            1 => "1 other server follows this one or is in a cluster with it".to_owned(),
-            many => format!("{many} other servers follow this one or are in a cluster with it"),
+            1 => "1 other server replicates from this one or is in a cluster with it".to_owned(),
+            many => format!("{many} other servers replicate from this one or are in a cluster with it"),
         };
         Some(format!(
-            "{these}, and it does not tell their addresses: sessions there are not cut unless `endpoints` names them"
+            "{servers}, and it does not report their addresses: sessions there are not terminated unless `endpoints` lists them"
         ))
     }
 }
 
-/// Asks the server for all others.
+/// Discovers the undeclared cluster members and replicas.
 pub async fn others(session: &mut Session, dialect: Dialect, settings: &Settings) -> Result<Members, Fault> {
     let port = settings.network.servers[0].port;
     let mut all = galera(session, port).await?;
@@ -60,7 +60,7 @@ pub async fn others(session: &mut Session, dialect: Dialect, settings: &Settings
     Ok(undeclared(all, &settings.network.servers).await)
 }
 
-/// Whether this server takes changes as the member of a cluster, which hands them to the others.
+/// Whether this server is a cluster member that accepts writes and replicates them to the others.
 pub async fn is_writer(session: &mut Session) -> Result<bool, Fault> {
     const READY: &str = "SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
     let is_ready = value(session, READY).await?.is_some_and(|ready| ready == "ON");
@@ -69,7 +69,7 @@ pub async fn is_writer(session: &mut Session) -> Result<bool, Fault> {
     Ok(is_member && !accounts::facts(session).await?.read_only)
 }
 
-/// Whether this member of a Galera cluster is without most of the others, and so takes no changes.
+/// Whether this Galera member has lost quorum, and so accepts no writes.
 pub async fn is_cut_off(session: &mut Session) -> Result<bool, Fault> {
     Ok(value(session, STATUS).await?.is_some_and(|status| status == "non-Primary"))
 }
@@ -82,7 +82,7 @@ pub async fn is_delayed(session: &mut Session) -> Result<bool, Fault> {
         .any(|row| row.get_opt::<u64, _>("SQL_Delay").and_then(Result::ok).is_some_and(|it| it > 0)))
 }
 
-/// Takes away those that are declared, under whatever name.
+/// Removes the declared servers, even if they are reported under another name.
 async fn undeclared(all: Members, servers: &[Endpoint]) -> Members {
     let declared = servers.len() - 1;
     let total = all.found.len() + all.nameless;
@@ -125,13 +125,13 @@ async fn galera(session: &mut Session, port: u16) -> Result<Members, Fault> {
     Ok(members)
 }
 
-/// What a member of a cluster tells of itself; `AUTO` where it does not know.
+/// Parses the address that a Galera member reports. It reports `AUTO` if it does not know it.
 fn address(text: &str, port: u16) -> Option<Endpoint> {
     let text = Some(text).filter(|text| !text.is_empty() && *text != "AUTO");
     endpoints("endpoints", text, port).ok()?.pop()
 }
 
-/// The members of a group.
+/// Adds the members of a replication group.
 async fn add_group(session: &mut Session, members: &mut Members) -> Result<(), Fault> {
     const OTHERS: &str = "SELECT MEMBER_HOST, MEMBER_PORT FROM performance_schema.replication_group_members \
         WHERE MEMBER_ID <> @@server_uuid AND MEMBER_STATE <> 'OFFLINE'";
@@ -179,14 +179,14 @@ async fn add_replicas(
         Dialect::MariaDb => "SHOW SLAVE HOSTS",
         Dialect::MySql => "SHOW REPLICAS",
     };
-    // Without the right to see the list, the connections tell how many there are.
+    // Without the privilege to see the list, the connections still show how many replicas there are.
     let listed: Vec<Row> = asked(session.rows(list).await)?.unwrap_or_default();
-    let from: BTreeSet<&str> = readers.iter().map(|host| without_port(host)).collect();
-    let only = if from.len() == 1 { from.first().copied() } else { None };
+    let client_hosts: BTreeSet<&str> = readers.iter().map(|host| without_port(host)).collect();
+    let sole_client_host = if client_hosts.len() == 1 { client_hosts.first().copied() } else { None };
     let listed: Vec<(String, u16)> =
         listed.iter().filter_map(|row| Some((row.get("Host")?, row.get("Port")?))).collect();
     for (host, port) in &listed {
-        let host = if host.is_empty() { only } else { Some(host.as_str()) };
+        let host = if host.is_empty() { sole_client_host } else { Some(host.as_str()) };
         let server = host.map(|host| Endpoint { host: host.to_owned(), port: *port });
         members.add(server.filter(|server| may_be_asked(server, settings)));
     }
@@ -194,8 +194,8 @@ async fn add_replicas(
     Ok(())
 }
 
-/// Whether to send the admin password to a replica. A replica reports its own address and needs fewer rights than an admin,
-/// so a private CA must vouch for it unless it is on this machine.
+/// Whether to send the admin password to a replica. A replica reports its own address and needs fewer rights than an
+/// admin, so a private CA must vouch for it unless it is on this machine.
 fn may_be_asked(server: &Endpoint, settings: &Settings) -> bool {
     is_loopback(&server.host) || settings.network.tls.ca.is_declared()
 }
@@ -210,9 +210,9 @@ async fn value(session: &mut Session, query: &str) -> Result<Option<String>, Fau
     Ok(rows.into_iter().next().map(|(_, value)| value))
 }
 
-/// What was answered; `None` if the server refuses to tell.
-pub fn asked<T>(answered: Result<T, Error>) -> Result<Option<T>, Fault> {
-    match answered {
+/// Converts an error from the server into `None`, unless it ended the session.
+pub fn asked<T>(result: Result<T, Error>) -> Result<Option<T>, Fault> {
+    match result {
         Ok(rows) => Ok(Some(rows)),
         Err(error @ Error::Server(_)) if !answer::ends_session(&error) => Ok(None),
         Err(error) => Err(answer::unsent(&error)),
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn members_tell_where_they_are_or_that_they_do_not_know() {
+    fn member_addresses_are_parsed_unless_unknown() {
         assert_eq!(address("10.0.0.2:3307", 3306), Some(server("10.0.0.2", 3307)));
         assert_eq!(address("db-2", 3306), Some(server("db-2", 3306)));
         for unknown in ["AUTO", "", "10.0.0.2:0"] {
@@ -243,6 +243,6 @@ mod tests {
         let one = undeclared(all.clone(), &[primary.clone(), server("localhost", 3307)]).await;
         assert_eq!(one, Members { found: vec![server("127.0.0.1", 3308)], nameless: 0 });
         let both = [primary, server("proxy-a", 1), server("proxy-b", 1)];
-        assert_eq!(undeclared(all, &both).await, Members::default(), "under names that only they know");
+        assert_eq!(undeclared(all, &both).await, Members::default(), "declared under other names");
     }
 }

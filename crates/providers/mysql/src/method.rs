@@ -17,20 +17,20 @@ use crate::{
     sha_crypt,
 };
 
-/// What MariaDB and MySQL have had in common for ever: the double SHA-1 of a password.
+/// The oldest plugin, which MariaDB and MySQL share: the double SHA-1 of a password.
 pub const NATIVE: &str = "mysql_native_password";
 const ED25519: &str = "ed25519";
 const PARSEC: &str = "parsec";
-/// What MySQL has beside it.
+/// MySQL's other plugins.
 const CACHING_SHA2: &str = "caching_sha2_password";
 const SHA256: &str = "sha256_password";
 /// These authenticate by OS user or ticket, never by password.
 const PASSWORDLESS: [&str; 4] = ["unix_socket", "auth_socket", "gssapi", "named_pipe"];
-/// A hash that no password has.
+/// A hash that matches no password.
 const NO_HASH: &str = "invalid";
-/// The same as a public key. Nobody has a private one for it.
+/// A public key for which no private key is known.
 const NO_KEY: &[u8; 32] = b"ended by Revolve: nobody has it!";
-/// As MariaDB draws it.
+/// The salt length that MariaDB uses.
 const PARSEC_SALT_LEN: usize = 18;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Method {
         Self { plugin: plugin.into(), stored: stored.into() }
     }
 
-    /// A password as the hash of MariaDB's `plugin`; of the oldest where that one cannot be computed.
+    /// Hashes a password for a MariaDB plugin. Falls back to [`NATIVE`] if that plugin's hash cannot be computed here.
     pub fn password(plugin: &str, password: &str) -> Self {
         match plugin {
             ED25519 => Self::new(ED25519, ed25519(password)),
@@ -56,32 +56,32 @@ impl Method {
 
     /// The method of a retired account. It accepts no login and keeps the plugin for the next password.
     pub fn ended(plugin: &str) -> Self {
-        let any = |length| Alphanumeric.sample_string(&mut rand::rng(), length);
+        let random = |length| Alphanumeric.sample_string(&mut rand::rng(), length);
         match plugin {
-            CACHING_SHA2 => Self::new(CACHING_SHA2, format!("$A$005${}", any(63))),
-            SHA256 => Self::new(SHA256, format!("$5${}${}", any(20), any(43))),
+            CACHING_SHA2 => Self::new(CACHING_SHA2, format!("$A$005${}", random(63))),
+            SHA256 => Self::new(SHA256, format!("$5${}${}", random(20), random(43))),
             ED25519 => Self::new(ED25519, BASE64.encode(NO_KEY)),
-            PARSEC => Self::new(PARSEC, format!("P0:{}:{}", any(24), BASE64.encode(NO_KEY))),
+            PARSEC => Self::new(PARSEC, format!("P0:{}:{}", random(24), BASE64.encode(NO_KEY))),
             _ => Self::new(NATIVE, NO_HASH),
         }
     }
 
-    /// Whether it was Revolve that ended it, where that can be seen.
+    /// Whether Revolve retired the method, for plugins where that is recognizable.
     pub fn is_ended(&self) -> bool {
         self.stored == NO_HASH || self.stored.ends_with(&BASE64.encode(NO_KEY))
     }
 
-    /// Whether its passwords are compared by a hash that Revolve knows.
+    /// Whether Revolve can compare passwords with this plugin's hashes.
     pub fn is_known(&self) -> bool {
         [NATIVE, ED25519, PARSEC, CACHING_SHA2, SHA256].contains(&self.plugin.as_str())
     }
 
-    /// Whether somebody may get in by it.
+    /// Whether the method can authenticate any client.
     pub fn is_usable(&self) -> bool {
         self.plugin != NATIVE || self.stored.starts_with('*')
     }
 
-    /// Whether no password opens it, whatever it is.
+    /// Whether the method authenticates without a password.
     pub fn is_passwordless(&self) -> bool {
         PASSWORDLESS.contains(&self.plugin.as_str())
     }
@@ -89,7 +89,7 @@ impl Method {
     /// Whether it accepts `password`; `None` if the stored value does not show that.
     pub fn takes(&self, password: &str) -> Option<bool> {
         match self.plugin.as_str() {
-            // An empty text is an empty password.
+            // An empty hash means an empty password.
             _ if self.stored.is_empty() && !self.is_passwordless() => Some(password.is_empty()),
             NATIVE => Some(self.stored.eq_ignore_ascii_case(&native(password))),
             ED25519 => Some(self.stored == ed25519(password)),
@@ -99,7 +99,7 @@ impl Method {
         }
     }
 
-    /// As it stands behind `IDENTIFIED VIA`.
+    /// Returns the method as written after `IDENTIFIED VIA`.
     pub fn clause(&self) -> String {
         match self.stored.as_str() {
             "" => identifier(&self.plugin),
@@ -108,7 +108,7 @@ impl Method {
     }
 }
 
-/// What `mysql_native_password` stores: one cannot log in with it.
+/// Computes the hash that `mysql_native_password` stores. It cannot be used to log in.
 fn native(password: &str) -> String {
     let once = digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes());
     let twice = digest(&SHA1_FOR_LEGACY_USE_ONLY, once.as_ref());
@@ -117,7 +117,7 @@ fn native(password: &str) -> String {
     text
 }
 
-/// A public key, of which the password is the seed however long it is.
+/// Computes the public key whose seed is the password, whatever its length.
 fn ed25519(password: &str) -> String {
     let mut secret = Zeroizing::new([0; 32]);
     secret.copy_from_slice(&digest(&SHA512, password.as_bytes()).as_ref()[..32]);
@@ -126,11 +126,12 @@ fn ed25519(password: &str) -> String {
 
 fn parsec(password: &str) -> String {
     let salt: [u8; PARSEC_SALT_LEN] = rand::random();
-    let key = parsec_key(password, &salt, 0).expect("the fewest rounds are allowed");
+    let key = parsec_key(password, &salt, 0).expect("the minimum number of rounds is valid");
     format!("P0:{}:{key}", BASE64.encode(salt))
 }
 
-/// `P`, how often the rounds are doubled, the salt, and the public key: separated by colons.
+/// The stored value has three colon-separated parts: `P` with the number of times that the rounds are doubled, the
+/// salt and the public key.
 fn parsec_takes(stored: &str, password: &str) -> Option<bool> {
     let (doubled, rest) = stored.strip_prefix('P')?.split_once(':')?;
     let (salt, key) = rest.split_once(':')?;
@@ -139,7 +140,7 @@ fn parsec_takes(stored: &str, password: &str) -> Option<bool> {
 }
 
 fn parsec_key(password: &str, salt: &[u8], doubled: u32) -> Option<String> {
-    // More would take longer than a login may.
+    // More rounds would take longer than a login may.
     let rounds = (doubled < 10).then(|| NonZero::new(1024 << doubled)).flatten()?;
     let mut seed = Zeroizing::new([0; 32]);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, rounds, salt, password.as_bytes(), &mut *seed);
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_method_knows_its_password_and_no_other() {
+    fn a_method_accepts_only_its_own_password() {
         for plugin in [NATIVE, ED25519, PARSEC] {
             let method = Method::password(plugin, "mine");
             assert_eq!((method.plugin.as_str(), method.takes("mine")), (plugin, Some(true)));

@@ -1,4 +1,4 @@
-//! Turns `may` into table and column grants, and finds what would give a login more than that.
+//! Translates `may` into table and column grants, and reports anything that would give a login more than that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,30 +14,43 @@ use crate::{
     session::Session,
 };
 
-/// They hold password hashes, or the statements and settings of other accounts.
+/// Databases that contain password hashes, or the statements and settings of other accounts.
 const SYSTEM_DATABASES: [&str; 5] =
     ["information_schema", "mysql", "mysql_innodb_cluster_metadata", "performance_schema", "sys"];
-/// Longest name of a database, table or column.
+/// Maximum length of a database, table or column name.
 const NAME_CHARACTERS: usize = 64;
 
-/// What a login gets on one table or view.
+/// Why an object in `may` cannot be granted.
+#[derive(Debug, thiserror::Error)]
+enum TableGrantError {
+    #[error("`{object}` is not one table: name each as `database.table`")]
+    NotOneTable { object: String },
+    #[error(
+        "`{object}` is in a system database, which holds password hashes and other accounts' statements: name your own tables"
+    )]
+    SystemTable { object: String },
+    #[error("`columns` of `{object}` must name each column")]
+    InvalidColumns { object: String },
+}
+
+/// The privileges that a login gets on one table or view.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TableGrant<'a> {
     database: &'a str,
     table: &'a str,
     verbs: Vec<&'static str>,
-    /// Empty for all.
+    /// Empty for all columns.
     columns: Vec<&'a str>,
 }
 
 impl<'a> TableGrant<'a> {
-    /// The grants for `may`, or why no server gives them.
+    /// Returns the grants for `may`, or the reasons why no server can give them.
     pub fn all(may: &'a Permissions) -> Result<Vec<Self>, Vec<PreflightIssue>> {
         let (mut grants, mut refused) = (Vec::new(), Vec::new());
         for object in may.read.union(&may.write) {
             match Self::new(may, object) {
                 Ok(grant) => grants.push(grant),
-                Err(why) => refused.push(PreflightIssue::refused(why)),
+                Err(error) => refused.push(PreflightIssue::refused(error)),
             }
         }
         refused.extend(may.rows.keys().map(|object| {
@@ -49,18 +62,16 @@ impl<'a> TableGrant<'a> {
         if refused.is_empty() { Ok(grants) } else { Err(refused) }
     }
 
-    fn new(may: &'a Permissions, object: &'a str) -> Result<Self, String> {
+    fn new(may: &'a Permissions, object: &'a str) -> Result<Self, TableGrantError> {
         let parts = object.split_once('.').filter(|(database, table)| is_name(database) && is_name(table));
         let (database, table) =
-            parts.ok_or_else(|| format!("`{object}` is not one table: name each as `database.table`"))?;
+            parts.ok_or_else(|| TableGrantError::NotOneTable { object: object.to_owned() })?;
         if SYSTEM_DATABASES.contains(&database.to_lowercase().as_str()) {
-            return Err(format!(
-                "`{object}` belongs to the server, which keeps password hashes and other accounts' statements there: name your own tables"
-            ));
+            return Err(TableGrantError::SystemTable { object: object.to_owned() });
         }
         let limit = may.columns.get(object);
         if limit.is_some_and(|columns| columns.is_empty() || !columns.iter().all(|it| is_name(it))) {
-            return Err(format!("`columns` of `{object}` must name each column"));
+            return Err(TableGrantError::InvalidColumns { object: object.to_owned() });
         }
         let (reads, writes) = (may.read.contains(object), may.write.contains(object));
         // Deleting a row would change the other columns too.
@@ -95,7 +106,7 @@ impl<'a> TableGrant<'a> {
         qualified(self.database, self.table)
     }
 
-    /// Whether it has all of a grant such as ``SELECT, INSERT ON `shop`.`orders` ``.
+    /// Whether this grant includes all of another, such as ``SELECT, INSERT ON `shop`.`orders` ``.
     fn includes(&self, grant: &str) -> bool {
         let verbs = grant.strip_suffix(&format!(" ON {}", self.name())).filter(|_| self.columns.is_empty());
         verbs.is_some_and(|verbs| verbs.split(", ").all(|verb| self.verbs.contains(&verb)))
@@ -111,20 +122,21 @@ pub async fn obstacles(
     let dialect = admin.facts.dialect;
     let held = privileges::effective(session, dialect, vec![admin.holder.clone()]).await?;
     let account = quoted(&admin.holder.0, &admin.holder.1);
-    let mut found = of_everybody(session, dialect, grants).await?;
+    let mut issues = of_everybody(session, dialect, grants).await?;
     for grant in grants {
         if may_give(session, &held, grant).await? {
-            found.extend(of_table(session, grant, &account).await?);
+            issues.extend(of_table(session, grant, &account).await?);
         } else {
             let name = grant.name();
-            let mend = format!("GRANT {} ON {name} TO {account} WITH GRANT OPTION", grant.verbs.join(", "));
-            found.push(PreflightIssue::missing(format!("{account} may not hand out {name}"), mend));
+            let fix = format!("GRANT {} ON {name} TO {account} WITH GRANT OPTION", grant.verbs.join(", "));
+            issues
+                .push(PreflightIssue::missing(format!("{account} may not grant privileges on {name}"), fix));
         }
     }
-    Ok(found)
+    Ok(issues)
 }
 
-/// The server would refuse a login that asks for a database in which it has nothing.
+/// Warns if no grant is in the target's `database`. The server refuses a login to a database without any privileges.
 pub fn of_database(database: Option<&str>, grants: &[TableGrant<'_>]) -> Option<PreflightIssue> {
     let database = database.filter(|name| grants.iter().all(|grant| grant.database != *name))?;
     Some(PreflightIssue::notice(format!(
@@ -163,35 +175,36 @@ async fn of_table(
         "SELECT TABLE_TYPE FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
     const COLUMNS: &str =
         "SELECT LOWER(COLUMN_NAME) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?";
-    let (name, place) = (grant.name(), (grant.database, grant.table));
-    let absent = |what: String| {
-        let what = format!("there is no {what}: create it first, or correct `may`");
-        Some(PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") })
+    let (name, table_key) = (grant.name(), (grant.database, grant.table));
+    let absent = |object: String| {
+        let message = format!("there is no {object}: create it first, or correct `may`");
+        Some(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") })
     };
-    let types: Vec<String> = session.rows_for(TYPE, place).await.map_err(unsent)?;
+    let types: Vec<String> = session.rows_for(TYPE, table_key).await.map_err(unsent)?;
     if types.is_empty() {
         return Ok(absent(format!("table {name}")));
     }
-    let columns: Vec<String> = session.rows_for(COLUMNS, place).await.map_err(unsent)?;
+    let columns: Vec<String> = session.rows_for(COLUMNS, table_key).await.map_err(unsent)?;
     if let Some(column) = grant.columns.iter().find(|it| !columns.contains(&it.to_lowercase())) {
         return Ok(absent(format!("column {} in {name}", identifier(column))));
     }
     if types == ["VIEW"] { of_view(session, name, admin).await } else { Ok(None) }
 }
 
-/// A view reads with the rights of its definer. Follows the views that the administrative user sees.
+/// Checks that a view exposes no files or system tables, because it reads with its definer's rights. Follows nested
+/// views that the admin user can see.
 async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Option<PreflightIssue>, Fault> {
     const VIEWS: &str =
         "SELECT TABLE_SCHEMA, TABLE_NAME, COALESCE(VIEW_DEFINITION, '') FROM information_schema.VIEWS";
     let views: Vec<(String, String, String)> = session.rows(VIEWS).await.map_err(unsent)?;
     let mut views: BTreeMap<String, String> =
         views.into_iter().map(|(database, view, text)| (qualified(&database, &view), text)).collect();
-    let mut open = vec![name.clone()];
-    while let Some(view) = open.pop() {
+    let mut pending = vec![name.clone()];
+    while let Some(view) = pending.pop() {
         let Some(text) = views.remove(&view) else { continue };
         if text.is_empty() {
-            let mend = format!("GRANT SELECT, SHOW VIEW ON {view} TO {admin}");
-            return Ok(Some(PreflightIssue::missing(format!("{admin} may not see what {view} reads"), mend)));
+            let fix = format!("GRANT SELECT, SHOW VIEW ON {view} TO {admin}");
+            return Ok(Some(PreflightIssue::missing(format!("{admin} may not see what {view} reads"), fix)));
         }
         // The server writes each table with its database, and both in backticks.
         let lower = text.to_lowercase();
@@ -202,38 +215,38 @@ async fn of_view(session: &mut Session, name: String, admin: &str) -> Result<Opt
                 "the view {name} reads files or the server's own tables: name a view of your own tables"
             ))));
         }
-        open.extend(views.keys().filter(|other| text.contains(other.as_str())).cloned());
+        pending.extend(views.keys().filter(|other| text.contains(other.as_str())).cloned());
     }
     Ok(None)
 }
 
-/// What every account has, and these grants do not. It cannot be taken from one account alone.
+/// Reports privileges that every account has beyond these grants. They cannot be revoked from a single account.
 async fn of_everybody(
     session: &mut Session,
     dialect: Dialect,
     grants: &[TableGrant<'_>],
 ) -> Result<Vec<PreflightIssue>, Fault> {
     const ANONYMOUS: &str = "SELECT DISTINCT Db FROM mysql.db WHERE User = ''";
-    let beyond = |what: String, mend: String| {
-        PreflightIssue::missing(format!("every account has {what}, which `may` does not name"), mend)
+    let excess = |privilege: String, fix: String| {
+        PreflightIssue::missing(format!("every account has {privilege}, which `may` does not name"), fix)
     };
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     for database in session.rows::<String>(ANONYMOUS).await.map_err(unsent)? {
-        let mend =
+        let fix =
             format!("DELETE FROM mysql.db WHERE User = '' AND Db = {}; FLUSH PRIVILEGES", literal(&database));
-        found.push(beyond(format!("rights in {}", identifier(&database)), mend));
+        issues.push(excess(format!("rights in {}", identifier(&database)), fix));
     }
     if dialect == Dialect::MySql {
         let roles = privileges::mandatory_roles(session).await?;
         let roles: BTreeSet<String> = roles.iter().map(|(role, host)| quoted(role, host)).collect();
         if !roles.is_empty() {
-            let what = format!("the mandatory role {}", Vec::from_iter(roles).join(", "));
-            found.push(beyond(what, "SET PERSIST mandatory_roles = ''".to_owned()));
+            let privilege = format!("the mandatory role {}", Vec::from_iter(roles).join(", "));
+            issues.push(excess(privilege, "SET PERSIST mandatory_roles = ''".to_owned()));
         }
-        return Ok(found);
+        return Ok(issues);
     }
     let lines: Vec<String> = match session.rows("SHOW GRANTS FOR PUBLIC").await {
-        // MariaDB has it from 10.11.
+        // `PUBLIC` exists from MariaDB 10.11 on.
         Err(error) if answer::code(&error) == Some(answer::NO_SUCH_GRANT) => Vec::new(),
         lines => lines.map_err(unsent)?,
     };
@@ -241,10 +254,10 @@ async fn of_everybody(
         let public = line.strip_prefix("GRANT ").and_then(|rest| rest.rsplit_once(" TO PUBLIC"));
         let Some((public, _)) = public else { continue };
         if public != "USAGE ON *.*" && !grants.iter().any(|grant| grant.includes(public)) {
-            found.push(beyond(public.to_owned(), format!("REVOKE {public} FROM PUBLIC")));
+            issues.push(excess(public.to_owned(), format!("REVOKE {public} FROM PUBLIC")));
         }
     }
-    Ok(found)
+    Ok(issues)
 }
 
 fn is_name(text: &str) -> bool {
@@ -268,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_text_and_a_limit_of_columns_takes_deleting_away() {
+    fn names_are_quoted_and_a_column_limit_excludes_delete() {
         let object = "s.t` TO x; --".to_owned();
         let mut may = Permissions { write: [object.clone()].into(), ..Permissions::default() };
         let statement = |may: &Permissions| TableGrant::all(may).unwrap()[0].statement("u");
@@ -276,6 +289,6 @@ mod tests {
         may.columns.insert(object.clone(), ["a`".to_owned()].into());
         assert_eq!(statement(&may), "GRANT INSERT (`a```), UPDATE (`a```) ON `s`.`t`` TO x; --` TO u");
         may.columns.insert(object, BTreeSet::new());
-        assert!(TableGrant::all(&may).is_err(), "no column is not every column");
+        assert!(TableGrant::all(&may).is_err(), "an empty list must not mean all columns");
     }
 }

@@ -19,8 +19,8 @@ const LOOKS: u32 = 20;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// A session at the primary. Each member of a cluster does: while the declared one is down, another one of `endpoints`
-    /// serves.
+    /// Opens a session at the primary. In a cluster, every member accepts writes, so another one from `endpoints` is
+    /// used while the declared one is down.
     pub(super) async fn writer(&self) -> Result<(&Endpoint, Session), Fault> {
         let [primary, others @ ..] = self.connector.servers() else {
             return Err(Fault::permanent("no server is declared"));
@@ -30,7 +30,7 @@ impl Server {
                 if others.is_empty() || !members::is_cut_off(&mut session).await? {
                     return Ok((primary, session));
                 }
-                Fault::retryable(format!("{primary} has lost the other members of its cluster"))
+                Fault::retryable(format!("{primary} has lost contact with the other members of its cluster"))
             }
             Err(fault) if is_away(&fault) => fault,
             Err(fault) => return Err(fault),
@@ -57,7 +57,7 @@ impl Server {
         probe
     }
 
-    /// Servers that the target itself names beside those that are declared.
+    /// Discovers the servers that the target reports in addition to the declared ones.
     pub(super) async fn members(&self) -> Result<Members, Fault> {
         let mut session = self.administer().await?;
         let dialect = accounts::facts(&mut session).await?.dialect;
@@ -65,8 +65,8 @@ impl Server {
     }
 
     pub(super) async fn all_servers(&self) -> Result<Vec<Place>, Fault> {
-        let found = self.members().await?.found;
-        let all = self.connector.servers().iter().chain(&found);
+        let discovered = self.members().await?.found;
+        let all = self.connector.servers().iter().chain(&discovered);
         Ok(join_all(all.map(|server| self.place(server))).await)
     }
 
@@ -79,8 +79,8 @@ impl Server {
         (server.to_string(), self.attempt(server, login).await)
     }
 
-    /// Attempts a login at one server. Where that asks for a plugin which no client has here, the hashes tell. MySQL does so for names
-    /// that it does not know, too.
+    /// Attempts a login at one server. If the server requests a plugin that the client does not support, compares the
+    /// password with the stored hashes instead. MySQL also requests such plugins for unknown user names.
     async fn attempt(&self, server: &Endpoint, login: &Login) -> Probe {
         let probe = self.connector.probe(server, login).await;
         if !matches!(probe, Probe::Unasked(_)) {
@@ -100,76 +100,77 @@ impl Server {
         Ok(if is_comparable { compared(&account, login.password(), true) } else { None })
     }
 
-    /// Attempts a login at each server, and compares the password with each account of the name that is for other hosts.
+    /// Attempts a login at each server, and compares the password with the user's accounts for other hosts.
     pub(super) async fn probe_each(&self, login: &Login) -> Vec<(String, Probe)> {
         let declared = self.connector.servers().iter();
-        let mut seen = join_all(declared.map(|server| self.probe_at(server, login))).await;
+        let mut probes = join_all(declared.map(|server| self.probe_at(server, login))).await;
         let (members, accounts) = match self.beside(login).await {
-            Ok(found) => found,
+            Ok(discovered) => discovered,
             Err(fault) => {
                 // The login may work at places that only the server knows.
-                if let Some((_, probe @ Probe::Refused(_))) = seen.first_mut() {
+                if let Some((_, probe @ Probe::Refused(_))) = probes.first_mut() {
                     *probe = Probe::Unknown(fault);
                 }
-                return seen;
+                return probes;
             }
         };
         for (place, probe) in join_all(members.found.iter().map(|server| self.probe_at(server, login))).await
         {
             // The target reports it as running, so the route to it is missing.
             let probe = if let Probe::Unknown(fault) = probe { Probe::Unasked(fault.message) } else { probe };
-            seen.push((place, probe));
+            probes.push((place, probe));
         }
-        seen.extend(accounts);
-        seen
+        probes.extend(accounts);
+        probes
     }
 
-    /// Further servers, and how the password stands at accounts for other hosts.
+    /// Returns the discovered servers, and the result of comparing the password with the accounts for other hosts.
     async fn beside(&self, login: &Login) -> Result<(Members, Vec<(String, Probe)>), Fault> {
         let mut session = self.administer().await?;
         let dialect = accounts::facts(&mut session).await?.dialect;
         let members = members::others(&mut session, dialect, self.connector.settings()).await?;
         let all = accounts::named(&mut session, dialect, &login.principal).await?;
         let (declared, others) = accounts::declared(all, self.user_host());
-        let seen = others.iter().filter_map(|other| {
+        let probes = others.iter().filter_map(|other| {
             let moves = declared.as_ref().is_some_and(|declared| declared.moves_with(other, None));
             let name = format!("{}@{}", login.principal, other.host);
             Some((name, compared(other, login.password(), moves)?))
         });
-        Ok((members, seen.collect()))
+        Ok((members, probes.collect()))
     }
 
-    /// How a new password stands at each place, where there are several; those that follow are given a moment.
+    /// Probes a new password at each place, and gives replicas a short time to catch up. Returns nothing if there is
+    /// only one place.
     pub(super) async fn followed(&self, login: &Login) -> Vec<(String, Probe)> {
-        let mut seen = self.probe_each(login).await;
+        let mut probes = self.probe_each(login).await;
         for _ in 1..LOOKS {
-            if !seen.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_))) {
+            if !probes.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_))) {
                 break;
             }
             sleep(BETWEEN_LOOKS).await;
-            seen = self.probe_each(login).await;
+            probes = self.probe_each(login).await;
         }
-        if seen.len() > 1 { seen } else { Vec::new() }
+        if probes.len() > 1 { probes } else { Vec::new() }
     }
 
-    /// Marks the replicas that refuse a new password only because they have not replicated it yet. Temporary users do not
-    /// wait for them, because break-glass access must work while replication is broken.
+    /// Marks the replicas that refuse a new password only because they have not replicated it yet. Temporary users do
+    /// not wait for them, because break-glass access must work while replication is broken.
     pub(super) async fn mark_lagging(
         &self,
         login: &Login,
-        seen: &mut [(String, Probe)],
+        probes: &mut [(String, Probe)],
     ) -> Result<(), Fault> {
-        let is_refused = seen.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_)));
+        let is_refused = probes.iter().any(|(_, probe)| matches!(probe, Probe::Refused(_)));
         if !is_refused || login.principal.starts_with(TEMPORARY_PREFIX) {
             return Ok(());
         }
-        let (declared, found) = (self.connector.servers(), self.members().await?.found);
-        for (place, probe) in seen {
-            let server = declared.iter().chain(&found).find(|server| server.to_string() == *place);
-            if let (Probe::Refused(why), Some(server)) = (&*probe, server)
+        let (declared, discovered) = (self.connector.servers(), self.members().await?.found);
+        for (place, probe) in probes {
+            let server = declared.iter().chain(&discovered).find(|server| server.to_string() == *place);
+            if let (Probe::Refused(reason), Some(server)) = (&*probe, server)
                 && (declared.contains(server) || self.will_catch_up(server).await?)
             {
-                *probe = Probe::lagging(why);
+                *probe = Probe::lagging(reason);
             }
         }
         Ok(())
@@ -184,34 +185,34 @@ impl Server {
         }
     }
 
-    /// Closes the sessions of a user at servers that were down before.
+    /// Terminates a user's sessions at the named servers, which were down earlier.
     pub(super) async fn cut_late(&self, username: &str, places: &[String]) -> Result<ClosedSessions, Fault> {
-        let found = self.members().await?.found;
-        let all = self.connector.servers().iter().chain(&found);
-        let meant: Vec<&Endpoint> = all.filter(|server| places.contains(&server.to_string())).collect();
-        let cut = join_all(meant.iter().map(|server| self.cut_at(server, username))).await;
-        Ok(meant.iter().map(ToString::to_string).zip(cut).collect())
+        let discovered = self.members().await?.found;
+        let all = self.connector.servers().iter().chain(&discovered);
+        let selected: Vec<&Endpoint> = all.filter(|server| places.contains(&server.to_string())).collect();
+        let results = join_all(selected.iter().map(|server| self.cut_at(server, username))).await;
+        Ok(selected.iter().map(ToString::to_string).zip(results).collect())
     }
 
-    /// Kills a user's sessions at each server and reports declared servers that do not answer.
+    /// Terminates a user's sessions at each server, and reports declared servers that do not respond.
     pub(super) async fn cut(&self, username: &str) -> Result<ClosedSessions, Fault> {
         let first = self.cut_at_writer(username).await;
-        let (done, found, mut count) = match &first {
+        let (done, discovered, mut count) = match &first {
             Ok((server, members, count)) => (Some(*server), members.found.as_slice(), *count),
             Err(_) => (None, &[][..], 0),
         };
         let declared: Vec<&Endpoint> =
             self.connector.servers().iter().filter(|server| Some(*server) != done).collect();
-        let (cut, others) = tokio::join!(
+        let (results, others) = tokio::join!(
             join_all(declared.iter().map(|server| self.cut_at(server, username))),
-            join_all(found.iter().map(|server| self.cut_at(server, username)))
+            join_all(discovered.iter().map(|server| self.cut_at(server, username)))
         );
-        // `out_of_reach` reports the other unreachable servers.
+        // [`Self::out_of_reach`] reports the other unreachable servers.
         count += others.into_iter().flatten().sum::<u64>();
         let mut missed = Vec::new();
-        for (server, cut) in declared.iter().zip(cut) {
-            match cut {
-                Ok(cut) => count += cut,
+        for (server, result) in declared.iter().zip(results) {
+            match result {
+                Ok(terminated) => count += terminated,
                 Err(fault) => missed.push((server.to_string(), fault.message)),
             }
         }
@@ -221,13 +222,13 @@ impl Server {
         }
     }
 
-    /// In the session that asks who else there is: a full server has one connection left for administrators.
+    /// Discovers the other servers in the same session, because a full server keeps only one connection for admins.
     async fn cut_at_writer(&self, username: &str) -> Result<(&Endpoint, Members, u64), Fault> {
         let (server, mut session) = self.writer().await?;
         let dialect = accounts::facts(&mut session).await?.dialect;
         let members = members::others(&mut session, dialect, self.connector.settings()).await?;
-        let cut = activity::sever(&mut session, username).await;
-        Ok((server, members, cut.map_err(|fault| fault.within(&server.to_string()))?))
+        let terminated = activity::sever(&mut session, username).await;
+        Ok((server, members, terminated.map_err(|fault| fault.within(&server.to_string()))?))
     }
 
     async fn cut_at(&self, server: &Endpoint, username: &str) -> Result<u64, Fault> {
@@ -235,14 +236,15 @@ impl Server {
         activity::sever(&mut session, username).await.map_err(|fault| fault.within(&server.to_string()))
     }
 
-    /// Where sessions go on, because the target names a server that cannot be reached, or has one that it does not name.
+    /// Describes the servers where sessions are not terminated, because they are unreachable or their address is
+    /// unknown.
     pub(super) async fn out_of_reach(&self) -> Result<Option<String>, Fault> {
         let members = self.members().await?;
-        let hindrances = join_all(members.found.iter().map(|server| self.place(server))).await;
-        let mut reported: Vec<String> = hindrances
+        let places = join_all(members.found.iter().map(|server| self.place(server))).await;
+        let mut reported: Vec<String> = places
             .into_iter()
             .filter_map(|place| place.hindrance)
-            .map(|why| format!("sessions at another server are not cut, which cannot be reached: {why}"))
+            .map(|reason| format!("sessions at an unreachable server are not terminated: {reason}"))
             .collect();
         reported.extend(members.nameless());
         Ok((!reported.is_empty()).then(|| reported.join("; ")))
@@ -254,15 +256,15 @@ impl Server {
         activity::recent(&mut session, username, now.saturating_sub(since.0.div_ceil(1_000))).await
     }
 
-    /// Who has used a login since then, at any server.
+    /// Lists the clients that have used a login at any server since `since`.
     pub(super) async fn clients_since(&self, username: &str, since: Time) -> Result<LoginActivity, Fault> {
-        let found = self.members().await?.found;
-        let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&found).collect();
-        let seen = join_all(all.iter().map(|server| self.used_at(server, username, since))).await;
+        let discovered = self.members().await?.found;
+        let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&discovered).collect();
+        let results = join_all(all.iter().map(|server| self.used_at(server, username, since))).await;
         let (mut clients, mut missed) = (Vec::new(), false);
-        for (server, seen) in all.iter().zip(seen) {
-            missed |= seen.is_err();
-            clients.extend(seen.into_iter().flatten().map(|(client, count)| {
+        for (server, result) in all.iter().zip(results) {
+            missed |= result.is_err();
+            clients.extend(result.into_iter().flatten().map(|(client, count)| {
                 let sessions = if count == 1 { "session" } else { "sessions" };
                 format!("{count} {sessions} from {client} at {server}")
             }));
@@ -276,19 +278,21 @@ impl Server {
     }
 }
 
-/// Whether another server may serve instead.
+/// Whether the failure is transient, so another server may be tried instead.
 const fn is_away(fault: &Fault) -> bool {
     matches!(fault.class, FailureClass::Unreachable | FailureClass::Retryable)
 }
 
-/// What the hashes of an account tell that nobody can log in to from here; `None` if it has another password and always had.
-fn compared(account: &Account, password: &str, moves: bool) -> Option<Probe> {
+/// Compares `password` with the hashes of an account that Revolve cannot log in to. Returns `None` if the account has
+/// another password and is not rotated with the declared one.
+fn compared(account: &Account, password: &str, is_rotated_together: bool) -> Option<Probe> {
     match account.takes(password) {
-        _ if account.is_locked => moves.then(|| Probe::Refused("it is locked".into())),
+        _ if account.is_locked => is_rotated_together.then(|| Probe::Refused("it is locked".into())),
         Some(true) => Some(Probe::Admitted("the server holds the hash of this password".into())),
-        Some(false) => moves.then(|| Probe::Refused("the server holds the hash of another password".into())),
+        Some(false) => is_rotated_together
+            .then(|| Probe::Refused("the server holds the hash of another password".into())),
         None => Some(Probe::Unasked(format!(
-            "it is for other hosts, and what `{}` stores cannot be compared",
+            "the account is for other hosts, and the value that `{}` stores cannot be compared",
             account.unknown_plugin().unwrap_or("its plugin")
         ))),
     }
@@ -308,12 +312,12 @@ mod tests {
         let leaked = account(Method::password("ed25519", "leaked"));
         assert!(matches!(compared(&leaked, "leaked", true), Some(Probe::Admitted(_))));
         assert!(matches!(compared(&leaked, "the next", true), Some(Probe::Refused(_))));
-        assert_eq!(compared(&leaked, "the next", false), None, "an account of its own");
-        let Some(Probe::Unasked(why)) = compared(&account(Method::new("pam", "mariadb")), "leaked", false)
+        assert_eq!(compared(&leaked, "the next", false), None, "an unrelated account");
+        let Some(Probe::Unasked(reason)) = compared(&account(Method::new("pam", "mariadb")), "leaked", false)
         else {
-            panic!("nobody knows");
+            panic!("the result should be unknown");
         };
-        assert!(why.contains("`pam`"), "{why}");
+        assert!(reason.contains("`pam`"), "{reason}");
         let locked = Account { is_locked: true, ..leaked };
         assert!(matches!(compared(&locked, "leaked", true), Some(Probe::Refused(_))));
         assert_eq!(compared(&locked, "leaked", false), None);

@@ -14,7 +14,7 @@ use crate::{
     session::Session,
 };
 
-/// Rights with which one can make logins, or reach the files of the server.
+/// Global privileges that allow creating logins or accessing the server's files.
 const POWERS: [&str; 10] = [
     "ALL PRIVILEGES",
     "CREATE USER",
@@ -27,19 +27,19 @@ const POWERS: [&str; 10] = [
     "SUPER",
     "UPDATE",
 ];
-/// The same on the tables that hold the accounts.
+/// Privileges on the `mysql` database that allow creating logins.
 const POWERS_OVER_ACCOUNTS: [&str; 3] = ["ALL PRIVILEGES", "INSERT", "UPDATE"];
 
-/// The server, and what the administrative user may do there.
+/// The admin user's privileges, and information about the server.
 pub struct Admin {
     pub facts: ServerInfo,
     pub holder: Holder,
-    /// Its account, quoted.
+    /// The quoted account name.
     account: String,
     grants: Grants,
-    /// The users as whom replicas read the server's log of changes.
+    /// The users that replicas log in as to read the binary log.
     followers: Vec<String>,
-    /// Whether there is the procedure by which Amazon RDS cuts the sessions of others.
+    /// Whether the server has `mysql.rds_kill`, with which Amazon RDS terminates other users' sessions.
     has_rds_kill: bool,
 }
 
@@ -71,7 +71,7 @@ pub async fn sees_sessions(session: &mut Session) -> Result<bool, Fault> {
     Ok(Grants(grants).has("*.*", &["PROCESS", "ALL PRIVILEGES"]))
 }
 
-/// What `SHOW GRANTS` answers.
+/// The lines of `SHOW GRANTS`.
 #[derive(Debug, Default)]
 struct Grants(Vec<String>);
 
@@ -80,7 +80,7 @@ impl Grants {
     fn on<'a>(&'a self, object: &'a str) -> impl Iterator<Item = &'a str> {
         let rights = move |line: &'a String| {
             let (rights, rest) = line.strip_prefix("GRANT ")?.split_once(" ON ")?;
-            // MariaDB sets a blank behind each comma, and MySQL not behind all.
+            // MariaDB puts a space after each comma. MySQL does not always.
             rest.strip_prefix(object)?.starts_with(" TO ").then(|| rights.split(',').map(str::trim))
         };
         self.0.iter().filter_map(rights).flatten()
@@ -94,14 +94,14 @@ impl Grants {
     fn may_lend(&self, role: &str) -> bool {
         let name = identifier(role);
         let names = [name.clone(), format!("{name}@`%`")];
-        let is_lent = |line: &String| {
+        let has_admin_option = |line: &String| {
             let roles = line.strip_prefix("GRANT ").and_then(|line| line.split_once(" TO "));
             line.ends_with("WITH ADMIN OPTION")
                 && roles.is_some_and(|(roles, _)| {
                     roles.split(',').any(|one| names.iter().any(|name| name == one.trim()))
                 })
         };
-        self.has("*.*", &["ROLE_ADMIN"]) || self.0.iter().any(is_lent)
+        self.has("*.*", &["ROLE_ADMIN"]) || self.0.iter().any(has_admin_option)
     }
 }
 
@@ -116,21 +116,21 @@ impl Admin {
     }
 
     fn cuts_sessions(&self, right: &str) -> bool {
-        // It held all others in MariaDB before 11.
+        // `SUPER` includes this privilege, except in MariaDB 11 and later.
         let is_super = self.facts.dialect == Dialect::MySql || self.facts.version.0 < 11;
         self.grants.has("*.*", &[right, "ALL PRIVILEGES"])
             || (is_super && self.grants.has("*.*", &["SUPER"]))
             || self.has_rds_kill
     }
 
-    /// What keeps the server from being changed at all, and what the administrative user lacks.
+    /// Reports a read-only server, and the privileges that the admin user lacks.
     pub fn obstacles(&self) -> Vec<PreflightIssue> {
-        let mut found = Vec::new();
+        let mut issues = Vec::new();
         if self.facts.read_only {
-            let what = "the server is read-only and takes no changes: name the primary as `host`";
-            found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") });
+            let message = "the server is read-only: declare the primary as `host`";
+            issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") });
         }
-        let cut = match self.facts.dialect {
+        let kill_privilege = match self.facts.dialect {
             Dialect::MariaDb if self.facts.version < (10, 5) => "SUPER",
             Dialect::MariaDb => "CONNECTION ADMIN",
             Dialect::MySql => "CONNECTION_ADMIN",
@@ -138,31 +138,31 @@ impl Admin {
         let has = |right| self.grants.has("*.*", &[right, "ALL PRIVILEGES"]);
         let needed = [
             ("CREATE USER", "change accounts", has("CREATE USER")),
-            ("PROCESS", "see the sessions of others", has("PROCESS")),
-            (cut, "cut the sessions of others", self.cuts_sessions(cut)),
+            ("PROCESS", "see other users' sessions", has("PROCESS")),
+            (kill_privilege, "terminate other users' sessions", self.cuts_sessions(kill_privilege)),
         ];
-        for (right, what, _) in needed.into_iter().filter(|(.., may)| !may) {
-            found.push(self.lacks(what, format!("GRANT {right} ON *.* TO {}", self.account)));
+        for (right, action, _) in needed.into_iter().filter(|(.., is_granted)| !is_granted) {
+            issues.push(self.lacks(action, format!("GRANT {right} ON *.* TO {}", self.account)));
         }
         if !self.reads_accounts() {
             let grant = format!("GRANT SELECT ON mysql.* TO {}", self.account);
-            found.push(self.lacks("look at accounts", grant));
+            issues.push(self.lacks("read accounts", grant));
         }
-        found
+        issues
     }
 
-    /// Says that replicas log in as a user that is to be rotated.
+    /// Returns a notice if replicas log in as a user that is to be rotated.
     pub fn followed_as(&self, name: &str) -> Option<PreflightIssue> {
         self.followers.iter().any(|follower| follower == name).then(|| {
             PreflightIssue::notice(format!(
-                "replicas log in as `{name}`: they stop at their next connection unless they are told each new password, so give them \
+                "replicas log in as `{name}`: they stop at their next connection unless they are given each new password, so give them \
                  a user of their own"
             ))
         })
     }
 
-    fn lacks(&self, what: &str, grant: String) -> PreflightIssue {
-        PreflightIssue::missing(format!("{} may not {what}", self.account), grant)
+    fn lacks(&self, action: &str, grant: String) -> PreflightIssue {
+        PreflightIssue::missing(format!("{} may not {action}", self.account), grant)
     }
 }
 
@@ -173,19 +173,24 @@ pub struct Connection {
 }
 
 /// Checks how an account authenticates, and whether a refused login would prove anything.
-pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connection) -> Vec<PreflightIssue> {
+pub fn of_account(
+    name: &str,
+    host: &str,
+    account: Option<&Account>,
+    connection: Connection,
+) -> Vec<PreflightIssue> {
     let quoted = quoted(name, host);
     let Some(account) = account else {
-        let what = format!("there is no user {quoted}: create it with its grants first");
-        return vec![PreflightIssue::missing(what, format!("CREATE USER {quoted} ACCOUNT LOCK"))];
+        let message = format!("there is no user {quoted}: create it with its grants first");
+        return vec![PreflightIssue::missing(message, format!("CREATE USER {quoted} ACCOUNT LOCK"))];
     };
-    if account.needs_certificate && !own.has_certificate {
-        let what = format!(
+    if account.needs_certificate && !connection.has_certificate {
+        let message = format!(
             "{quoted} requires a client certificate: give the target one, as `client_certificate` and `client_key` in `access`"
         );
-        return vec![PreflightIssue::refused(what)];
+        return vec![PreflightIssue::refused(message)];
     }
-    if account.needs_tls && !own.has_tls {
+    if account.needs_tls && !connection.has_tls {
         // Without TLS the server refuses the right password as it does a wrong one.
         return vec![PreflightIssue::refused(format!(
             "{quoted} requires TLS: declare `tls: verify-full` or `tls: verify-ca`"
@@ -194,27 +199,27 @@ pub fn of_account(name: &str, host: &str, account: Option<&Account>, own: Connec
     Vec::new()
 }
 
-/// Whether an account can have an old password beside the new one.
+/// Reports an account that cannot keep an old password beside the new one, if the strategy needs that.
 pub fn of_overlap(
     name: &str,
     account: &Account,
     facts: &ServerInfo,
     overlaps: bool,
 ) -> Option<PreflightIssue> {
-    let is_able = facts.dialect == Dialect::MySql || account.keeps_several();
-    (overlaps && !is_able).then(|| {
+    let supports_overlap = facts.dialect == Dialect::MySql || account.keeps_several();
+    (overlaps && !supports_overlap).then(|| {
         PreflightIssue::refused(format!(
-            "of several passwords for `{}`, which {} has, most clients try one: use alternating-users",
+            "most clients try only one of several passwords with the plugin `{}`, which {} uses: use alternating-users",
             account.plugin(),
             quoted(name, &account.host)
         ))
     })
 }
 
-/// Refused logins in a row that Revolve itself may cause: it tries a wrong password, and those that have ended.
+/// Consecutive failed logins that Revolve itself may cause by trying a wrong password and retired ones.
 const OWN_REFUSALS: u64 = 4;
 
-/// What follows where the server shuts a user out after some refused logins in a row, whatever its next password.
+/// Reports a lockout policy, under which the server refuses even the right password after too many failed logins.
 pub fn of_refusals(
     name: &str,
     account: &Account,
@@ -222,27 +227,27 @@ pub fn of_refusals(
     strategy: &Strategy,
 ) -> Option<PreflightIssue> {
     let quoted = quoted(name, &account.host);
-    let (limit, mend) = match account.refusals {
+    let (limit, fix) = match account.refusals {
         Some(limit) => (limit, format!("ALTER USER {quoted} FAILED_LOGIN_ATTEMPTS 10")),
         None => (facts.refusals?, "SET GLOBAL max_password_errors = 100".to_owned()),
     };
-    let after = format!("after {limit} refused logins in a row the server locks out {quoted}");
+    let lockout = format!("after {limit} refused logins in a row the server locks out {quoted}");
     if limit <= OWN_REFUSALS {
-        let what = format!("{after}, and Revolve tries wrong and ended passwords on purpose");
-        return Some(PreflightIssue::missing(what, mend));
+        let message = format!("{lockout}, and Revolve tries wrong and retired passwords on purpose");
+        return Some(PreflightIssue::missing(message, fix));
     }
     let is_shared = !matches!(strategy, Strategy::AlternatingUsers { .. });
     (is_shared && limit <= FEW_REFUSALS).then(|| {
         PreflightIssue::notice(format!(
-            "{after}: one program that keeps an old password shuts out all others, unless users take turns (alternating-users)"
+            "{lockout}: one client that keeps using an old password locks out all others, unless the strategy is alternating-users"
         ))
     })
 }
 
-/// A program that tries again and again soon has as many; above it the server is as good as without a limit.
+/// A client that keeps retrying soon reaches this many failures. A higher limit is effectively no limit.
 const FEW_REFUSALS: u64 = 10_000;
 
-/// What follows where passwords end by themselves before the next one is made.
+/// Reports passwords that expire before the next rotation.
 pub fn of_lifetime(
     name: &str,
     account: &Account,
@@ -255,34 +260,35 @@ pub fn of_lifetime(
     (!account.is_locked && days < needed).then(|| {
         let quoted = quoted(name, &account.host);
         PreflightIssue::notice(format!(
-            "passwords of {quoted} end after {days} days, before the next rotation: new ones are given {needed}, the one in use is not"
+            "passwords of {quoted} expire after {days} days, before the next rotation: new ones get {needed} days, but the current one is not extended"
         ))
     })
 }
 
-/// Whether the server lets two passwords stand side by side, and any be set at all.
+/// Checks that the server's password handling allows setting a password, and keeping two if `overlaps` is set.
 pub fn of_policy(facts: &ServerInfo, overlaps: bool, is_private: bool) -> Option<PreflightIssue> {
-    const MEND: &str = "SET GLOBAL strict_password_validation = OFF";
+    const FIX: &str = "SET GLOBAL strict_password_validation = OFF";
     let plugins = facts.checkers.as_ref();
     if facts.dialect == Dialect::MySql {
-        let what = "MySQL takes new passwords unhashed, so they need TLS: declare `tls: verify-full` or `tls: verify-ca`";
-        return (!is_private).then(|| PreflightIssue::refused(what));
+        let message = "MySQL receives new passwords unhashed, so they need TLS: declare `tls: verify-full` or `tls: verify-ca`";
+        return (!is_private).then(|| PreflightIssue::refused(message));
     }
     let plugins = plugins?;
-    let takes = format!("the server checks passwords itself (`{plugins}`) and takes no hash");
+    let policy = format!("the server checks passwords itself (`{plugins}`) and does not accept hashes");
     if overlaps {
-        let what =
-            format!("{takes}, so that it cannot keep the old one beside the new: use alternating-users");
-        return Some(PreflightIssue::refused(what).with_fix(MEND));
+        let message =
+            format!("{policy}, so it cannot keep the old one beside the new: use alternating-users");
+        return Some(PreflightIssue::refused(message).with_fix(FIX));
     }
     if !is_private {
-        let what = format!("{takes}, and without TLS anyone on the way could read the password");
-        return Some(PreflightIssue::refused(what).with_fix(MEND));
+        let message = format!("{policy}, and without TLS the password would be sent unencrypted");
+        return Some(PreflightIssue::refused(message).with_fix(FIX));
     }
-    Some(PreflightIssue::notice(format!("{takes}: new passwords may show in its log of queries")))
+    Some(PreflightIssue::notice(format!("{policy}: new passwords may appear in its query log")))
 }
 
-/// Other accounts of the same name; or one of them is meant. At `shared_hosts`, either alternating user gets new passwords.
+/// Reports what happens to the user's accounts for other hosts, or suggests one if the declared account does not exist.
+/// At `shared_hosts`, both alternating users get new passwords.
 pub fn namesakes(
     name: &str,
     declared: Option<&Account>,
@@ -292,41 +298,41 @@ pub fn namesakes(
 ) -> Vec<PreflightIssue> {
     let quoted = |account: &Account| quoted(name, &account.host);
     let Some(declared) = declared else {
-        let there: Vec<String> = others.iter().map(quoted).collect();
+        let existing: Vec<String> = others.iter().map(quoted).collect();
         let refused = |other: &Account| {
             PreflightIssue::refused(format!(
                 "there is {}: declare `user_host: {}` to rotate it",
-                there.join(", "),
+                existing.join(", "),
                 other.host
             ))
         };
         return others.first().map(refused).into_iter().collect();
     };
     let notice = |other: &Account| {
-        let what = match (declared.moves_with(other, current), other.is_locked) {
+        let message = match (declared.moves_with(other, current), other.is_locked) {
             (true, _) => "has the same password and gets the new ones with it",
             (false, _) if shared_hosts.contains(&other.host.to_lowercase()) => {
                 "gets the new passwords too, like the other user's account for this host"
             }
-            (false, true) => "is locked and stays so",
+            (false, true) => "is locked and stays locked",
             (false, false) => {
-                "keeps its password, and refuses the new ones to whoever comes from there; its sessions are cut as well, for the server tells \
-                 users apart by name alone"
+                "keeps its password, so clients from that host cannot use the new ones; its sessions are terminated too, because \
+                 the server identifies a session's user only by name"
             }
         };
-        PreflightIssue::notice(format!("{} {what}", quoted(other)))
+        PreflightIssue::notice(format!("{} {message}", quoted(other)))
     };
     others.iter().map(notice).collect()
 }
 
 /// Splits a `SHOW GRANTS` line around the user and its authentication clause.
 pub fn right(line: &str, user: &str) -> (String, String) {
-    let (before, behind) = line.split_once(user).unwrap_or((line, ""));
-    let Some((_, secret)) = behind.split_once(" IDENTIFIED ") else {
-        return (before.to_owned(), behind.to_owned());
+    let (before, after) = line.split_once(user).unwrap_or((line, ""));
+    let Some((_, secret)) = after.split_once(" IDENTIFIED ") else {
+        return (before.to_owned(), after.to_owned());
     };
-    let ends = [" REQUIRE ", " WITH "].iter().filter_map(|word| secret.find(word)).min();
-    (before.to_owned(), ends.map_or_else(String::new, |at| secret[at..].to_owned()))
+    let clause_end = [" REQUIRE ", " WITH "].iter().filter_map(|word| secret.find(word)).min();
+    (before.to_owned(), clause_end.map_or_else(String::new, |at| secret[at..].to_owned()))
 }
 
 /// Checks that a break-glass role exists, can be granted and is not too privileged.
@@ -335,19 +341,19 @@ pub async fn of_lent(session: &mut Session, admin: &Admin, role: &str) -> Result
     let grants = match session.rows(&format!("SHOW GRANTS FOR {name}")).await {
         Ok(lines) => Grants(lines),
         Err(error) if answer::code(&error) == Some(answer::NO_SUCH_GRANT) => {
-            let what = format!("there is no role {name}: create it with its grants first");
-            return Ok(vec![PreflightIssue::missing(what, format!("CREATE ROLE {name}"))]);
+            let message = format!("there is no role {name}: create it with its grants first");
+            return Ok(vec![PreflightIssue::missing(message, format!("CREATE ROLE {name}"))]);
         }
         Err(error) => return Err(answer::unsent(&error)),
     };
     if grants.has("*.*", &POWERS) || grants.has("`mysql`.*", &POWERS_OVER_ACCOUNTS) {
         return Ok(vec![PreflightIssue::refused(format!(
-            "{name} may make logins that outlive a grant, or reach the files of the server: break-glass does not hand it out"
+            "{name} can create logins that outlive a grant, or access the server's files, so it is not allowed for break-glass"
         ))]);
     }
     let grant = format!("GRANT {name} TO {} WITH ADMIN OPTION", admin.account);
-    let may_lend = admin.grants.may_lend(role);
-    Ok((!may_lend).then(|| admin.lacks(&format!("hand out {name}"), grant)).into_iter().collect())
+    let can_grant = admin.grants.may_lend(role);
+    Ok((!can_grant).then(|| admin.lacks(&format!("grant {name}"), grant)).into_iter().collect())
 }
 
 #[cfg(test)]
@@ -357,7 +363,7 @@ mod tests {
     use super::*;
     use crate::method::Method;
 
-    /// As MariaDB 10.11 answers.
+    /// Output of MariaDB 10.11.
     fn grants() -> Grants {
         let lines = [
             "GRANT `shop` TO `revolve`@`%` WITH ADMIN OPTION",
@@ -376,7 +382,7 @@ mod tests {
         assert!(grants.may_lend("shop") && !grants.may_lend("other") && !grants.may_lend("sho"));
     }
 
-    /// As MySQL 9.7 answers: without a blank between what it calls dynamic privileges, and between roles.
+    /// Output of MySQL 9.7, which puts no space between dynamic privileges or between roles.
     #[test]
     fn grants_of_mysql_are_read_as_well() {
         let lines = [
@@ -392,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_shuts_users_out_is_told_before_it_does() {
+    fn lockout_policies_are_reported() {
         let facts = |refusals| ServerInfo {
             dialect: Dialect::MySql,
             version: (9, 7),
@@ -417,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn other_accounts_of_a_name_are_told_with_what_becomes_of_them() {
+    fn accounts_for_other_hosts_are_reported_with_the_effect_on_them() {
         let account = |host: &str, password: &str| Account {
             host: host.into(),
             methods: vec![Method::password("ed25519", password)],

@@ -8,7 +8,7 @@ use provider_sdk::Fault;
 
 use crate::{accounts::Dialect, answer, session::Session};
 
-/// A user or a role, and its host. Roles of MariaDB have no host.
+/// A user or role name and its host. MariaDB roles have no host.
 pub type Holder = (String, String);
 
 /// One privilege. An empty database, table or column stands for all.
@@ -43,7 +43,7 @@ impl Privilege {
     }
 }
 
-/// What any account of this name may read and write.
+/// Returns the data that any account with this name may read and write.
 pub async fn granted(session: &mut Session, dialect: Dialect, name: &str) -> Result<BTreeSet<Right>, Fault> {
     const ACCOUNTS: &str = "SELECT User, Host FROM mysql.user WHERE User = ? AND Host <> ''";
     let accounts: Vec<Holder> = session.rows_for(ACCOUNTS, (name,)).await.map_err(unsent)?;
@@ -53,30 +53,30 @@ pub async fn granted(session: &mut Session, dialect: Dialect, name: &str) -> Res
     Ok(effective(session, dialect, accounts).await?.iter().filter_map(Privilege::right).collect())
 }
 
-/// The privileges of these accounts, of their roles, and of everybody.
+/// Returns the privileges of these accounts, of their roles, and those that every account has.
 pub async fn effective(
     session: &mut Session,
     dialect: Dialect,
-    mut open: Vec<Holder>,
+    mut pending: Vec<Holder>,
 ) -> Result<BTreeSet<Privilege>, Fault> {
     const ANONYMOUS: &str = "SELECT * FROM mysql.db WHERE User = ''";
-    open.extend(match dialect {
+    pending.extend(match dialect {
         Dialect::MariaDb => vec![("PUBLIC".to_owned(), String::new())],
         Dialect::MySql => mandatory_roles(session).await?,
     });
     let anonymous: Vec<Row> = session.rows(ANONYMOUS).await.map_err(unsent)?;
     let mut all: BTreeSet<Privilege> = anonymous.iter().flat_map(flagged).collect();
     let mut seen = BTreeSet::new();
-    while let Some(holder) = open.pop() {
+    while let Some(holder) = pending.pop() {
         if seen.insert(holder.clone()) {
             all.extend(own(session, &holder).await?);
-            open.extend(roles(session, dialect, &holder).await?);
+            pending.extend(roles(session, dialect, &holder).await?);
         }
     }
     Ok(all)
 }
 
-/// The privileges that were given to the holder itself.
+/// Returns the privileges that were granted directly to an account.
 pub async fn own(session: &mut Session, (user, host): &Holder) -> Result<BTreeSet<Privilege>, Fault> {
     const WIDE: [&str; 2] = [
         "SELECT * FROM mysql.user WHERE User = ? AND Host = ?",
@@ -102,7 +102,7 @@ pub async fn own(session: &mut Session, (user, host): &Holder) -> Result<BTreeSe
     Ok(all)
 }
 
-/// The roles that were given to the holder itself.
+/// Returns the roles that were granted directly to an account.
 pub async fn roles(
     session: &mut Session,
     dialect: Dialect,
@@ -117,7 +117,7 @@ pub async fn roles(
     session.rows_for(query, (user, host)).await.map_err(unsent)
 }
 
-/// The roles that every account of MySQL may switch on.
+/// Returns the roles that every MySQL account may activate.
 pub async fn mandatory_roles(session: &mut Session) -> Result<Vec<Holder>, Fault> {
     const QUERY: &str =
         "SELECT ROLE_NAME, ROLE_HOST FROM information_schema.APPLICABLE_ROLES WHERE IS_MANDATORY = 'YES'";

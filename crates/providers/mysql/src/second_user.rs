@@ -1,5 +1,5 @@
-//! Compares two alternating users, and builds the statements that make them equal. With `manage_second_user`, Revolve runs
-//! those that bring the second user in line with the first.
+//! Compares two alternating users, and builds the statements that make them equal. With `manage_second_user`, Revolve
+//! runs those that bring the second user in line with the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,7 +111,8 @@ fn at_host<'a>(all: &'a [Account], host: &str) -> Option<&'a Account> {
 }
 
 impl UserComparison {
-    /// The differences, in the order in which their statements must run. They are only notices if Revolve will repair all.
+    /// The differences, in the order in which their statements must run. They are only notices if Revolve will repair
+    /// all.
     pub fn obstacles(&self, is_managed: bool) -> Vec<PreflightIssue> {
         let will_repair =
             is_managed && self.differences.iter().all(|difference| difference.blocker.is_none());
@@ -120,7 +121,7 @@ impl UserComparison {
             .iter()
             .any(|it| it.blocker != Some(FIRST_USER))
             .then_some(MANAGE_SECOND_USER_HINT);
-        let obstacle = |Difference { message, statement, blocker }: &Difference| {
+        let to_issue = |Difference { message, statement, blocker }: &Difference| {
             if will_repair {
                 return PreflightIssue::notice(format!("{message}; the next rotation will run: {statement}"));
             }
@@ -132,7 +133,7 @@ impl UserComparison {
                 false => PreflightIssue::refused(message).with_fix(statement),
             }
         };
-        self.differences.iter().map(obstacle).collect()
+        self.differences.iter().map(to_issue).collect()
     }
 
     pub fn is_equal(&self) -> bool {
@@ -168,8 +169,8 @@ impl Diff {
         self.found.push(Difference { message, statement, blocker });
     }
 
-    /// Adds the creation of a locked account with the plugin of `like`, and returns its profile. It is marked as retired, so
-    /// that it gets the next password whatever its host.
+    /// Adds the creation of a locked account with the plugin of `like`, and returns its profile. It is marked as
+    /// retired, so that it gets the next password whatever its host.
     fn create(&mut self, model: &Profile, account: String, like: &Account) -> Profile {
         let options = match self.dialect {
             Dialect::MariaDb => {
@@ -213,10 +214,11 @@ impl Diff {
         }
         let limits: BTreeSet<_> = first.limits.keys().chain(second.limits.keys()).collect();
         for limit in limits {
-            let [wanted, actual] = [first, second].map(|it| it.limits.get(limit).map_or("0", String::as_str));
-            if wanted != actual {
-                let message = format!("{one} has {limit} {wanted}, but {other} has {actual}");
-                self.add(message, format!("ALTER USER {other} WITH {limit} {wanted}"), in_use);
+            let [expected, actual] =
+                [first, second].map(|it| it.limits.get(limit).map_or("0", String::as_str));
+            if expected != actual {
+                let message = format!("{one} has {limit} {expected}, but {other} has {actual}");
+                self.add(message, format!("ALTER USER {other} WITH {limit} {expected}"), in_use);
             }
         }
     }
@@ -383,7 +385,7 @@ impl RoleSettings {
         }
         let variables: Vec<(String, String)> =
             session.rows("SHOW GLOBAL VARIABLES LIKE 'activate%roles%'").await.map_err(unsent)?;
-        let is_on = |wanted: &str| variables.iter().any(|(name, value)| name == wanted && value == "ON");
+        let is_on = |variable: &str| variables.iter().any(|(name, value)| name == variable && value == "ON");
         let mandatory = privileges::mandatory_roles(session).await?;
         Ok(Self {
             mandatory: mandatory.iter().map(|(name, host)| quoted(name, host)).collect(),

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::{answer, settings::Settings, tls::ssl_options};
 
-/// What the client would ask the server for on each connection, although no statement here comes near it.
+/// Fixed so that the client does not query them on each connection. No statement here comes near these limits.
 const PACKET_BYTES: usize = 4 * 1024 * 1024;
 const IDLE_SECONDS: usize = 60 * 60;
 
@@ -24,11 +24,11 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// A connector to the servers that `settings` describe, which shows them the certificate that `access` may hold.
+    /// Creates a connector that presents the client certificate in `access`, if there is one.
     pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
-        let own = ClientCertificate::of(access)?;
-        let has_certificate = own.is_some();
-        let tls = ssl_options(&settings.network.tls, own.as_ref())?;
+        let certificate = ClientCertificate::of(access)?;
+        let has_certificate = certificate.is_some();
+        let tls = ssl_options(&settings.network.tls, certificate.as_ref())?;
         Ok(Self { settings, tls, has_certificate })
     }
 
@@ -84,7 +84,7 @@ impl Connector {
             .pass(Some(login.password()))
             .db_name(database)
             .ssl_opts(self.tls.clone())
-            // Over a socket in the file system another account may match, and no password be asked for.
+            // Over a Unix socket, another account might match and no password be required.
             .prefer_socket(false)
             .max_allowed_packet(Some(PACKET_BYTES))
             .wait_timeout(Some(IDLE_SECONDS));
@@ -99,9 +99,9 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// One session, in which every statement has to be answered in time.
+/// A session in which every statement has a timeout.
 pub struct Session {
-    /// Taken only when it is dropped.
+    /// `None` only while the session is being dropped.
     conn: Option<Conn>,
     limit: Duration,
 }
@@ -112,7 +112,7 @@ impl Session {
         within(limit, self.conn().query_drop(statement)).await
     }
 
-    /// The same where the text holds a secret.
+    /// Like [`Self::run`], but zeroizes the statement afterwards.
     pub async fn run_secret(&mut self, statement: Zeroizing<String>) -> Result<(), Error> {
         self.run(&statement).await
     }
@@ -122,7 +122,7 @@ impl Session {
         within(limit, self.conn().query(query)).await
     }
 
-    /// The same with values for its question marks.
+    /// Like [`Self::rows`], but binds `values` to the `?` placeholders.
     pub async fn rows_for<T: FromRow + Send + 'static>(
         &mut self,
         query: &str,
@@ -133,7 +133,7 @@ impl Session {
     }
 
     fn conn(&mut self) -> &mut Conn {
-        self.conn.as_mut().expect("it is open until it is dropped")
+        self.conn.as_mut().expect("the connection is only taken on drop")
     }
 }
 
@@ -148,7 +148,7 @@ impl Drop for Session {
 
 async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     timeout(limit, work).await.unwrap_or_else(|_| {
-        let message = format!("no answer within {} ms", limit.as_millis());
+        let message = format!("no response within {} ms", limit.as_millis());
         Err(Error::Io(IoError::Io(io::Error::new(io::ErrorKind::TimedOut, message))))
     })
 }

@@ -41,7 +41,7 @@ pub(super) static DESCRIPTION: Description = Description {
         CONSUMER_HOST,
         CONSUMER_PORT,
         MANAGE_SECOND_USER,
-        // Enough to keep a server busy, and few enough to leave its other clients their connections.
+        // Enough to keep a server busy without using up the connections of its other clients.
         Param::default(
             "max_connections",
             Form::Count(100),
@@ -61,7 +61,7 @@ pub struct Settings {
     pub admin_user: String,
     /// The host part of every account.
     pub user_host: String,
-    /// Most connections that one node opens at a time.
+    /// Maximum number of connections that one node opens at a time.
     pub max_connections: usize,
     pub manages_second_user: bool,
 }
@@ -71,7 +71,7 @@ impl Settings {
         let params = Params::read(given, &DESCRIPTION)?;
         let network = Network::read(params)?;
         let admin_user = params.required("admin_user")?;
-        crate::check_user(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
+        crate::check_user(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
         Ok(Self {
             network,
             database: params.text("database")?.map(str::to_owned),
@@ -82,7 +82,7 @@ impl Settings {
         })
     }
 
-    /// Where consumers connect.
+    /// Returns the address that consumers connect to.
     #[must_use]
     pub fn address(&self) -> Address {
         self.network.address(DESCRIPTION.name, self.database.as_deref())
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_has_a_default() {
+    fn omitted_parameters_have_defaults() {
         let all = parse(&[("host", "db"), ("admin_user", "revolve"), ("endpoints", "db-2")]).unwrap();
         assert_eq!((all.user_host.as_str(), all.max_connections, &all.database), ("%", 4, &None));
         assert_eq!(all.network.servers[1].port, 3306);

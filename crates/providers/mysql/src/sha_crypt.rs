@@ -1,4 +1,4 @@
-//! What MySQL stores of a password: the hash that crypt(3) calls `5`, with a salt of 20 characters, which no library takes.
+//! MySQL's password hash: SHA-256 crypt (`$5$` in crypt(3)) with a salt of 20 characters, which no library accepts.
 //! <https://www.akkadia.org/drepper/SHA-crypt.txt>
 
 use aws_lc_rs::{
@@ -11,17 +11,18 @@ type Hash = Zeroizing<[u8; SHA256_OUTPUT_LEN]>;
 
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 const SALT_LEN: usize = 20;
-/// More than a server can be set to.
+/// Higher than any value that a server can be configured with.
 const MAX_ROUNDS: usize = 1_000_000;
 
-/// Whether `password` is the one of a stored text; `None` if the text is of another form.
+/// Whether `password` matches the stored hash. `None` if the hash has another format.
 pub fn takes(stored: &str, password: &str) -> Option<bool> {
     let (rounds, salt, hash) = parts(stored)?;
     let computed = Zeroizing::new(encoded(&hashed(password.as_bytes(), salt.as_bytes(), rounds)));
     Some(verify_slices_are_equal(computed.as_bytes(), hash.as_bytes()).is_ok())
 }
 
-/// `$A$005$` of `caching_sha2_password`, which counts thousands in hexadecimal digits, or `$5$` of `sha256_password`.
+/// Parses the rounds, salt and hash from `$A$005$…` (`caching_sha2_password`, with thousands of rounds in hexadecimal)
+/// or `$5$…` (`sha256_password`).
 fn parts(stored: &str) -> Option<(usize, &str, &str)> {
     if let Some(rest) = stored.strip_prefix("$A$") {
         let (thousands, rest) = rest.split_once('$')?;
@@ -81,12 +82,12 @@ fn finished(context: Context) -> Hash {
     hash
 }
 
-/// As many bytes, the hash again and again.
+/// Repeats the hash to fill `len` bytes.
 fn stretched(hash: &Hash, len: usize) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(hash.iter().copied().cycle().take(len).collect())
 }
 
-/// The hash in an alphabet and an order of its own: three bytes that are ten apart make four characters.
+/// Encodes the hash in crypt's alphabet and byte order: three bytes that are ten apart become four characters.
 fn encoded(hash: &Hash) -> String {
     let mut text = String::with_capacity(43);
     let mut add = |[high, middle, low]: [u8; 3], characters: usize| {
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_known_by_what_mysql_stores() {
+    fn passwords_match_the_hashes_that_mysql_stores() {
         // Written by MySQL 9.7 for `new-one`.
         let stored =
             "$A$00A$M\u{4}KT*F{)zT\u{7}\u{10}ViR!\u{2}*^wFh5m9oJxYsd2aSZdZd964uwa1mC7xubSDE3P9otxfz8";

@@ -1,5 +1,5 @@
-//! What an account did, by `performance_schema` or MariaDB's user statistics. Both count statements by account and tables by
-//! server, so a table is named only where the account has no other.
+//! Measures an account's usage with `performance_schema` or MariaDB's user statistics. Both count statements per
+//! account but tables only per server, so a table is named only if it is the only one that the account may use.
 
 use std::collections::BTreeSet;
 
@@ -18,40 +18,41 @@ const BY_ACCOUNT: &str =
 #[derive(Debug, Default)]
 struct Counters {
     source: &'static str,
-    /// Statements. Those of `reads` that name no table, such as a driver's greeting, are left out as far as that shows.
+    /// Statement counts. Reads of no table, such as a driver's setup queries, are excluded where they can be
+    /// recognized.
     reads: u64,
     writes: u64,
-    /// Executions of prepared statements that may be either.
+    /// Executions of prepared statements that may be reads or writes.
     prepared: u64,
     /// Even a write that fails may have read rows.
     has_tried_writing: bool,
     /// Accesses to rows of any table.
     rows: u64,
-    /// Only at MySQL: MariaDB counts them together with wrong passwords, which Revolve tries itself.
+    /// Only for MySQL. MariaDB counts refused statements together with wrong passwords, which Revolve tries itself.
     refused: u64,
 }
 
-/// The name of a kind of statement, how many ran and failed, and how many rows they sent and changed.
+/// A statement type's name, its executions and errors, and the rows it sent and changed.
 type StatementEvents = (String, u64, u64, u64, u64);
 
 impl Server {
     pub(super) async fn statistics(&self, name: &str) -> Result<Usage, Fault> {
         let members = self.members().await?;
         let all: Vec<&Endpoint> = self.connector.servers().iter().chain(&members.found).collect();
-        let (mut told, mut gaps) = (Vec::new(), Vec::new());
-        for answer in join_all(all.iter().map(|server| self.counters_at(server, name))).await {
-            match answer {
-                Ok(counters) => told.push(counters),
+        let (mut per_server, mut gaps) = (Vec::new(), Vec::new());
+        for result in join_all(all.iter().map(|server| self.counters_at(server, name))).await {
+            match result {
+                Ok(counters) => per_server.push(counters),
                 Err(fault) => gaps.push(fault.message),
             }
         }
         if members.nameless > 0 {
-            gaps.push("other servers were not asked: name them in `endpoints`".to_owned());
+            gaps.push("other servers were not checked: add them to `endpoints`".to_owned());
         }
-        if told.is_empty() {
+        if per_server.is_empty() {
             return Ok(Usage::unmeasured(gaps.join("; ")));
         }
-        // The rights of a standing user may have changed since the counting began.
+        // The rights of a permanent user may have changed since counting began.
         let mut granted = BTreeSet::new();
         if name.starts_with(TEMPORARY_PREFIX) {
             let mut session = self.administer().await?;
@@ -59,18 +60,18 @@ impl Server {
             granted = privileges::granted(&mut session, dialect, name).await?;
         }
         gaps.insert(0, BY_ACCOUNT.to_owned());
-        let sources: BTreeSet<&str> = told.iter().map(|it| it.source).collect();
-        let refused = told.iter().map(|it| (Right::new(Action::Other, "statements"), it.refused));
+        let sources: BTreeSet<&str> = per_server.iter().map(|it| it.source).collect();
+        let refused = per_server.iter().map(|it| (Right::new(Action::Other, "statements"), it.refused));
         Ok(Usage {
             coverage: Coverage::Partial,
             source: Vec::from_iter(sources).join(", "),
             gap: gaps.join("; "),
-            used: counted(told.iter().flat_map(|it| it.used(&granted))),
+            used: counted(per_server.iter().flat_map(|it| it.used(&granted))),
             refused: counted(refused.filter(|(_, count)| *count > 0)),
         })
     }
 
-    /// Fails, with what would help, where nothing counts.
+    /// Fails with advice if the server keeps no statistics per account.
     async fn counters_at(&self, server: &Endpoint, name: &str) -> Result<Counters, Fault> {
         let mut session = self.connector.administer(server, &self.admin).await?;
         let dialect = accounts::facts(&mut session).await?.dialect;
@@ -82,7 +83,7 @@ impl Server {
             Dialect::MariaDb => "SET GLOBAL userstat = ON",
             Dialect::MySql => "turn `performance_schema` on and grant the administrative user SELECT on it",
         };
-        counters.ok_or_else(|| Fault::rejected(format!("{server} counts nothing by account: {advice}")))
+        counters.ok_or_else(|| Fault::rejected(format!("{server} keeps no statistics per account: {advice}")))
     }
 }
 
@@ -126,7 +127,7 @@ impl Counters {
                 Some(_) | None => {}
             }
         }
-        // Prepared statements are counted without their verb, so only their rows tell what they were.
+        // Prepared statements are counted without their verb, so only their rows show whether they read or wrote.
         let (reads, writes) = match (has_sent_rows, has_changed_rows) {
             (true, false) => (counters.prepared, 0),
             (false, true) => (0, counters.prepared),
@@ -159,7 +160,7 @@ async fn performance_schema(
     const TABLE_LOCKS: &str = "SELECT COALESCE((SELECT CAST(SUM(COUNT_STAR) AS UNSIGNED) \
             FROM performance_schema.events_waits_summary_by_account_by_event_name WHERE USER = ? AND EVENT_NAME = NAME), 0) \
         FROM performance_schema.setup_instruments WHERE NAME = 'wait/lock/table/sql/handler' AND ENABLED = 'YES'";
-    // A table, a column, an administrative statement, a routine.
+    // Access denied to a table, a column, an administrative statement or a routine.
     const REFUSED: &str = "SELECT SUM_ERROR_RAISED FROM performance_schema.events_errors_summary_by_account_by_error \
         WHERE USER = ? AND ERROR_NUMBER IN (1142, 1143, 1227, 1370)";
     if asked(session.rows::<u64>(ENABLED).await)? != Some(vec![1]) {
@@ -188,9 +189,9 @@ async fn user_statistics(session: &mut Session, name: &str) -> Result<Option<Cou
     let rows: Vec<(u64, u64, u64, u64)> = session.rows_for(QUERY, (name,)).await.map_err(unsent)?;
     let (reads, writes, read, changed) = rows.into_iter().next().unwrap_or_default();
     let (has_tried_writing, rows) = (writes > 0, read + changed);
-    // It counts refused statements among the others.
+    // The counts include refused statements.
     let writes = if changed > 0 { writes } else { 0 };
-    // A driver's greeting and Revolve's own probes read no row.
+    // A driver's setup queries and Revolve's own probes read no rows.
     let reads = reads.min(read);
     let source = "USER_STATISTICS";
     Ok(Some(Counters { source, reads, writes, has_tried_writing, rows, ..Counters::default() }))
@@ -201,8 +202,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prepared_statements_are_told_by_their_rows_and_greetings_are_left_out() {
-        let greetings = ("select", 2, 0, 2, 0);
+    fn prepared_statements_are_classified_by_their_rows_and_driver_queries_are_ignored() {
+        let driver_queries = ("select", 2, 0, 2, 0);
         for (event, table_locks, expected) in [
             (("Quit", 1, 0, 0, 0), Some(0), (0, 0, 0)),
             (("insert", 4, 1, 0, 3), Some(3), (0, 3, 0)),
@@ -213,7 +214,7 @@ mod tests {
             (("execute_sql", 2, 0, 0, 0), Some(2), (0, 0, 2)),
             (("Execute", 3, 0, 0, 3), None, (2, 3, 0)),
         ] {
-            let events = [greetings, event]
+            let events = [driver_queries, event]
                 .map(|(name, count, errors, sent, changed)| (name.to_owned(), count, errors, sent, changed));
             let counters = Counters::of_statements(&events, table_locks);
             assert_eq!((counters.reads, counters.writes, counters.prepared), expected, "{event:?}");

@@ -17,8 +17,8 @@ use crate::{
 
 impl Server {
     pub(super) async fn sessions_everywhere(&self) -> Result<Vec<watch::Session>, Fault> {
-        let found = self.members().await?.found;
-        let all = self.connector.servers().iter().chain(&found);
+        let discovered = self.members().await?.found;
+        let all = self.connector.servers().iter().chain(&discovered);
         from_all_that_answer(join_all(all.map(|server| self.sessions_at(server))).await)
     }
 
@@ -40,31 +40,31 @@ impl Server {
     }
 }
 
-/// Of every account with one of these names, whatever its host: a further account is a further way in.
+/// Lists the rights of every account with one of these names, whatever its host: each account is another way to log in.
 pub async fn rights(session: &mut Session, names: &BTreeSet<String>) -> Result<Rights, Fault> {
     let accounts: Vec<(String, String)> =
         session.rows("SELECT User, Host FROM mysql.user").await.map_err(|error| answer::unsent(&error))?;
     let mut rights = Rights::new();
     for (name, host) in accounts.into_iter().filter(|(name, _)| names.contains(name)) {
-        // Roles of MariaDB have no host.
+        // MariaDB roles have no host.
         let account = if host.is_empty() { identifier(&name) } else { quoted(&name, &host) };
-        let held = rights.entry(name).or_default();
-        let (mut open, mut seen) = (vec![account.clone()], BTreeSet::from([account]));
-        while let Some(account) = open.pop() {
+        let user_rights = rights.entry(name).or_default();
+        let (mut pending, mut seen) = (vec![account.clone()], BTreeSet::from([account]));
+        while let Some(account) = pending.pop() {
             let lines: Vec<String> = session
                 .rows(&format!("SHOW GRANTS FOR {account}"))
                 .await
                 .map_err(|error| answer::unsent(&error))?;
             for line in &lines {
-                held.extend(single_rights(line, &account));
-                open.extend(roles(line).into_iter().filter(|role| seen.insert(role.clone())));
+                user_rights.extend(single_rights(line, &account));
+                pending.extend(roles(line).into_iter().filter(|role| seen.insert(role.clone())));
             }
         }
     }
     Ok(rights)
 }
 
-/// The roles that a line of `SHOW GRANTS` gives, as statements name them.
+/// Returns the quoted roles that a line of `SHOW GRANTS` grants.
 fn roles(line: &str) -> Vec<String> {
     let list = line.strip_prefix("GRANT ").filter(|rest| rest.starts_with('`')).unwrap_or_default();
     let mut is_quoted = false;
@@ -78,14 +78,14 @@ fn roles(line: &str) -> Vec<String> {
         .collect()
 }
 
-/// A line of `SHOW GRANTS`, right by right: one that is taken away must not make the others look new.
+/// Splits a line of `SHOW GRANTS` into single rights, so that revoking one does not make the others look new.
 fn single_rights(line: &str, account: &str) -> Vec<String> {
     let given = roles(line);
     if !given.is_empty() {
         return given.iter().map(|role| format!("role {role}")).collect();
     }
-    let (before, behind) = right(line, &format!(" TO {account}"));
-    // The line of another account comes again when that one is asked.
+    let (before, after) = right(line, &format!(" TO {account}"));
+    // Skips the lines of other accounts, which are read when those accounts are queried.
     let own = before.strip_prefix("GRANT ").filter(|_| before != line);
     let Some((privileges, object)) = own.and_then(|it| it.split_once(" ON ")) else { return Vec::new() };
     let mut is_in_list = false;
@@ -93,8 +93,8 @@ fn single_rights(line: &str, account: &str) -> Vec<String> {
         is_in_list = c == '(' || is_in_list && c != ')';
         c == ',' && !is_in_list
     });
-    let each = each.map(str::trim).chain(behind.contains("GRANT OPTION").then_some("GRANT OPTION"));
-    // `USAGE` stands for the account itself, and is left out where it has more.
+    let each = each.map(str::trim).chain(after.contains("GRANT OPTION").then_some("GRANT OPTION"));
+    // `USAGE` stands for the account itself, and the server omits it if the account has other privileges.
     let rights = each.filter(|it| *it != "USAGE").map(|it| format!("{it} on {object} for {account}"));
     rights.chain([format!("account {account}")]).collect()
 }

@@ -9,17 +9,20 @@ use provider_sdk::{
 use rustls::{RootCertStore, crypto::aws_lc_rs};
 
 /// `mysql_async` 0.37 skips the host name check only if the text of the error contains `NotValidForName`, which it no
-/// longer does with current rustls. The error does quote the expected name, so `verify-ca` expects this one. rustls checks
-/// the name last, after the chain.
+/// longer does with current rustls. The error does quote the expected name, so `verify-ca` expects this one. rustls
+/// checks the name last, after the chain.
 const ANY_HOST: &str = "NotValidForName.invalid";
 
 /// The client's options, or `None` if TLS is disabled.
-pub(super) fn ssl_options(tls: &Tls, own: Option<&ClientCertificate<'_>>) -> Result<Option<SslOpts>, Fault> {
+pub(super) fn ssl_options(
+    tls: &Tls,
+    client: Option<&ClientCertificate<'_>>,
+) -> Result<Option<SslOpts>, Fault> {
     let bytes = |pem: &str| pem.as_bytes().to_vec().into();
-    let identity = own.map(|own| ClientIdentity::new(bytes(own.certificate), bytes(own.key)));
+    let identity = client.map(|client| ClientIdentity::new(bytes(client.certificate), bytes(client.key)));
     let options = SslOpts::default().with_client_identity(identity);
     let options = match tls.mode {
-        TlsMode::Disable if own.is_some() => return Err(certificate_needs_tls()),
+        TlsMode::Disable if client.is_some() => return Err(certificate_needs_tls()),
         TlsMode::Disable => return Ok(None),
         TlsMode::Require => options.with_danger_accept_invalid_certs(true),
         TlsMode::VerifyCa => with_trusted_cas(options, tls)?

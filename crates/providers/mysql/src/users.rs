@@ -15,44 +15,44 @@ use crate::{
     session::Session,
 };
 
-/// Sessions a temporary user may have at once.
+/// Connection limit of a temporary user.
 const TEMPORARY_CONNECTIONS: u8 = 8;
-/// Most leftover objects of a temporary user to list.
+/// Maximum number of leftover objects of a temporary user to list.
 const LEFT_SHOWN: usize = 20;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
 pub struct Users<'a> {
     pub session: Session,
     pub facts: ServerInfo,
-    /// The host part of the account that is declared. Others of the name are changed with it where they have the same password.
+    /// The host part of the declared account. The user's other accounts change with it if they have the same password.
     pub host: &'a str,
-    /// Whether a password may be sent as it is, where the server takes no hash.
+    /// Whether a plaintext password may be sent to a server that does not accept hashes.
     pub is_private: bool,
 }
 
 impl Users<'_> {
-    /// Gives a user one more password, and lets it log in.
-    pub async fn install(&mut self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let name = &installing.login.principal;
+    /// Adds a password to a user and unlocks it.
+    pub async fn install(&mut self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let name = &request.login.principal;
         let (declared, others) = self.accounts(name).await?;
         let Some(declared) = declared else {
             let user = quoted(name, self.host);
             return Err(Fault::rejected(format!("there is no user {user}: create it with its grants first")));
         };
-        let current = installing.current.filter(|current| current.principal == *name).map(Login::password);
-        let shared_hosts = match installing.current.filter(|current| current.principal != *name) {
+        let current = request.current.filter(|current| current.principal == *name).map(Login::password);
+        let shared_hosts = match request.current.filter(|current| current.principal != *name) {
             Some(other_user) => self.hosts_opened_by(other_user).await?,
             None => Vec::new(),
         };
-        let moves =
+        let is_rotated_together =
             |other: &&Account| declared.moves_with(other, current) || shared_hosts.contains(&other.host);
-        let mut said = Vec::new();
-        // The declared one comes last: once the password works there, it works at the others too.
-        for other in others.iter().filter(moves) {
-            said.push(self.add(other, installing, current).await?);
+        let mut notes = Vec::new();
+        // The declared account comes last, so once the password works there, it works for the others too.
+        for other in others.iter().filter(is_rotated_together) {
+            notes.push(self.add(other, request, current).await?);
         }
-        said.push(self.add(&declared, installing, current).await?);
-        Ok(said.join("; "))
+        notes.push(self.add(&declared, request, current).await?);
+        Ok(notes.join("; "))
     }
 
     /// The host patterns from which applications can use `login`. The user that takes over must work from all of them.
@@ -66,37 +66,39 @@ impl Users<'_> {
     async fn add(
         &mut self,
         account: &Account,
-        installing: &InstallRequest<'_>,
+        request: &InstallRequest<'_>,
         current: Option<&str>,
     ) -> Result<String, Fault> {
-        let login = installing.login;
+        let login = request.login;
         let user = quoted(&login.principal, &account.host);
         if !account.is_locked && account.takes(login.password()) == Some(true) {
             return Ok(format!("{user} has this password already"));
         }
-        let (ends, expiry_note) = self.ends(account, installing.needed_until);
-        let (secret, said) = match self.facts.takes_hashes() {
+        let (expiry_clause, expiry_note) = self.ends(account, request.needed_until);
+        let (secret, format_note) = match self.facts.takes_hashes() {
             true => (alternatives(&account.with(login.password())), ""),
-            false => (self.plain(login, Some(account))?, ", which was sent as it is"),
+            false => (self.plain(login, Some(account))?, ", which was sent unhashed"),
         };
-        let (mut retain, mut unmarked) = ("", "");
+        let (mut retain, mut clear_mark) = ("", "");
         if self.facts.dialect == Dialect::MySql {
-            // An empty password cannot stay, and what a locked account had was ended.
+            // An empty password cannot be retained, and a locked account's password was retired.
             if !account.is_locked
                 && account.methods.iter().take(1).any(|it| it.is_known() && !it.stored.is_empty())
             {
                 self.bring_forward(account, &user, current).await?;
                 retain = " RETAIN CURRENT PASSWORD";
             }
-            unmarked = if account.is_ended { " ATTRIBUTE '{\"revolve\": null}'" } else { "" };
+            clear_mark = if account.is_ended { " ATTRIBUTE '{\"revolve\": null}'" } else { "" };
         }
-        let statement =
-            Zeroizing::new(format!("ALTER USER {user} {}{retain} ACCOUNT UNLOCK{ends}{unmarked}", *secret));
+        let statement = Zeroizing::new(format!(
+            "ALTER USER {user} {}{retain} ACCOUNT UNLOCK{expiry_clause}{clear_mark}",
+            *secret
+        ));
         self.change(statement, login).await?;
-        Ok(format!("{user} has a new password{said}{expiry_note}"))
+        Ok(format!("{user} has a new password{format_note}{expiry_note}"))
     }
 
-    /// MySQL keeps one password beside the new one, the newer of two: the one in use must be that.
+    /// Makes the password in use the primary one. MySQL retains only the primary password when a new one is added.
     async fn bring_forward(
         &mut self,
         account: &Account,
@@ -112,28 +114,29 @@ impl Users<'_> {
         Ok(())
     }
 
-    /// Gives an account of MySQL the password of a hash. No history of passwords is asked.
+    /// Sets the password of a MySQL account from a hash, which bypasses the password history.
     async fn set_hash(&mut self, user: &str, method: &Method) -> Result<(), Fault> {
         self.send(&format!("ALTER USER {user} {}", by_hash(method))).await
     }
 
-    /// Takes away one password and leaves that of `survivor`, or closes the account where there is none. So it does at each account of
-    /// the name that the password opens.
+    /// Removes a password and keeps that of `survivor`, or locks the account if there is no survivor. Does so for each
+    /// of the user's accounts that accepts the password.
     pub async fn retire(&mut self, login: &Login, survivor: Option<&Login>) -> Result<String, Fault> {
         let name = &login.principal;
         let (declared, others) = self.accounts(name).await?;
-        let is_open = |other: &&Account| !other.is_locked && other.takes(login.password()) == Some(true);
-        let mut said = Vec::new();
-        for account in declared.iter().chain(others.iter().filter(is_open)) {
-            said.push(match survivor {
+        let accepts_login =
+            |other: &&Account| !other.is_locked && other.takes(login.password()) == Some(true);
+        let mut notes = Vec::new();
+        for account in declared.iter().chain(others.iter().filter(accepts_login)) {
+            notes.push(match survivor {
                 Some(survivor) => self.take_away(account, login, survivor).await?,
                 None => self.close(account, name).await?,
             });
         }
         if declared.is_none() {
-            said.push(format!("there is no user {}", quoted(name, self.host)));
+            notes.push(format!("there is no user {}", quoted(name, self.host)));
         }
-        Ok(said.join("; "))
+        Ok(notes.join("; "))
     }
 
     async fn take_away(
@@ -156,28 +159,29 @@ impl Users<'_> {
             self.send(&format!("ALTER USER {user} DISCARD OLD PASSWORD")).await?;
             return Ok(format!("{user} has one password"));
         }
-        let left = account.without(login.password(), survivor.password());
-        if left != account.methods {
-            let statement = Zeroizing::new(format!("ALTER USER {user} {}", *alternatives(&left)));
+        let remaining = account.without(login.password(), survivor.password());
+        if remaining != account.methods {
+            let statement = Zeroizing::new(format!("ALTER USER {user} {}", *alternatives(&remaining)));
             self.change(statement, login).await?;
         }
-        Ok(format!("{user} has one password less"))
+        Ok(format!("{user} no longer has the old password"))
     }
 
-    /// Fails while the name logs in from other hosts. Without the password nobody can tell whether that is the same login.
+    /// Fails if the user has unlocked accounts for other hosts. Without the password, there is no way to check whether
+    /// they accept the same login.
     pub async fn check_no_other_account(&mut self, name: &str) -> Result<(), Fault> {
         let (_, others) = self.accounts(name).await?;
-        let open: Vec<String> =
+        let unlocked: Vec<String> =
             others.iter().filter(|it| !it.is_locked).map(|it| quoted(name, &it.host)).collect();
-        if open.is_empty() {
+        if unlocked.is_empty() {
             Ok(())
         } else {
-            Err(Fault::permanent(format!("{} may have the same password", open.join(", "))))
+            Err(Fault::permanent(format!("{} may have the same password", unlocked.join(", "))))
         }
     }
 
-    /// Locks an account and takes its passwords: nobody who unlocks it brings them back. What is left tells that it was Revolve, for the
-    /// next password.
+    /// Locks an account and removes its passwords, so unlocking it does not bring them back. Marks the account as
+    /// retired by Revolve, so that it gets the next password.
     async fn close(&mut self, account: &Account, name: &str) -> Result<String, Fault> {
         let user = quoted(name, &account.host);
         let emptied = match (self.facts.dialect, account.methods.first()) {
@@ -206,7 +210,8 @@ impl Users<'_> {
         Ok(format!("{user} is locked"))
     }
 
-    /// Makes a temporary user, or brings one that exists to the same state. It is a member of the role and does not have it on yet.
+    /// Creates a temporary user, or updates an existing one to the same state. The user is granted the role, which is
+    /// not active yet.
     pub async fn install_temporary(&mut self, temporary: &TemporaryUser) -> Result<String, Fault> {
         let user = self.temporary(&temporary.login.principal)?;
         let role = identifier(&temporary.role);
@@ -218,7 +223,7 @@ impl Users<'_> {
         Ok(format!("{user} is a member of {role}; its password expires after {days} days at the latest"))
     }
 
-    /// The same with these grants and no role.
+    /// Like [`Self::install_temporary`], but with these grants instead of a role.
     pub async fn install_with_grants(
         &mut self,
         temporary: &TemporaryUser,
@@ -226,9 +231,9 @@ impl Users<'_> {
     ) -> Result<String, Fault> {
         let user = self.temporary(&temporary.login.principal)?;
         let holder = (temporary.login.principal.clone(), self.host.to_owned());
-        let wanted = grants.iter().flat_map(TableGrant::privileges).collect();
-        // A user that has no more than this stays, so that a repetition does not disturb its work.
-        if !privileges::own(&mut self.session, &holder).await?.is_subset(&wanted)
+        let desired = grants.iter().flat_map(TableGrant::privileges).collect();
+        // Keeps an existing user that has no other privileges, so that a retry does not disturb its work.
+        if !privileges::own(&mut self.session, &holder).await?.is_subset(&desired)
             || !privileges::roles(&mut self.session, self.facts.dialect, &holder).await?.is_empty()
         {
             self.send(&format!("DROP USER IF EXISTS {user}")).await?;
@@ -238,7 +243,8 @@ impl Users<'_> {
         Ok(format!("{user} has the grants of `may`; its password expires after {days} days at the latest"))
     }
 
-    /// Unlocks the user last, so that a replica that lets it in has its grants too. Returns the days that its password lasts.
+    /// Unlocks the user last, so that a replica that accepts its login also has its grants. Returns the password's
+    /// lifetime in days.
     async fn create(
         &mut self,
         user: &str,
@@ -254,7 +260,7 @@ impl Users<'_> {
             // Otherwise `GRANT` would bring back a user that was removed meanwhile, without a password.
             self.send("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'").await?;
         }
-        // A history of passwords would refuse the same one in the last statement.
+        // A password history would reject the same password in the last statement.
         let history = match self.facts.dialect {
             Dialect::MariaDb => "",
             Dialect::MySql => " PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY",
@@ -272,32 +278,37 @@ impl Users<'_> {
         self.change(Zeroizing::new(unlock), login).await.map(|()| days)
     }
 
-    /// Removes a temporary user, and says what still names it.
+    /// Drops a temporary user, and reports the objects that still name it as their definer.
     pub async fn remove(&mut self, name: &str, role: &str) -> Result<String, Fault> {
         let user = self.temporary(name)?;
         if self.accounts(name).await?.0.is_none() {
             return Ok(format!("there is no user {user}"));
         }
         let holder = (name.to_owned(), self.host.to_owned());
-        // Without a role it could define nothing.
-        let left = match privileges::roles(&mut self.session, self.facts.dialect, &holder).await {
+        // A user without a role could not define any objects.
+        let objects = match privileges::roles(&mut self.session, self.facts.dialect, &holder).await {
             Ok(roles) if roles.is_empty() => Ok(Vec::new()),
             Ok(_) | Err(_) => self.left(name, role).await,
         };
         self.send(&format!("DROP USER IF EXISTS {user}")).await?;
-        Ok(match left {
-            Err(_) => format!("{user} is removed; what it made could not be looked up"),
-            Ok(left) if left.is_empty() => format!("{user} is removed; nothing was found that it made"),
-            Ok(left) => {
-                let shown = left[..left.len().min(LEFT_SHOWN)].join(", ");
-                let more = left.len().saturating_sub(LEFT_SHOWN);
+        Ok(match objects {
+            Err(_) => format!("{user} is removed; failed to look up the objects that it defined"),
+            Ok(objects) if objects.is_empty() => {
+                format!("{user} is removed; no objects defined by it were found")
+            }
+            Ok(objects) => {
+                let shown = objects[..objects.len().min(LEFT_SHOWN)].join(", ");
+                let more = objects.len().saturating_sub(LEFT_SHOWN);
                 let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-                format!("{user} is removed; still defined by it, and to be defined anew: {shown}{more}")
+                format!(
+                    "{user} is removed; these objects still have it as their definer and must be recreated: {shown}{more}"
+                )
             }
         })
     }
 
-    /// What runs with the rights of a user, as far as the role shows it: the server keeps no other owner.
+    /// Lists the objects whose definer is the user, as far as they are visible to the role. The server records no other
+    /// ownership.
     async fn left(&mut self, name: &str, role: &str) -> Result<Vec<String>, Error> {
         const QUERY: &str = "SELECT CONCAT('view ', TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.VIEWS WHERE DEFINER = ? \
             UNION ALL SELECT CONCAT(LOWER(ROUTINE_TYPE), ' ', ROUTINE_SCHEMA, '.', ROUTINE_NAME) \
@@ -312,7 +323,7 @@ impl Users<'_> {
         found
     }
 
-    /// The account that is declared, and the others of its name.
+    /// Returns the user's declared account and its other accounts.
     async fn accounts(&mut self, name: &str) -> Result<(Option<Account>, Vec<Account>), Fault> {
         let all = accounts::named(&mut self.session, self.facts.dialect, name).await?;
         Ok(accounts::declared(all, self.host))
@@ -326,7 +337,8 @@ impl Users<'_> {
         }
     }
 
-    /// Moves the end of a password that would come before `needed_until`, and says so.
+    /// If the password would expire before `needed_until`, returns the clause that extends it and a remark for the
+    /// note.
     fn ends(&self, account: &Account, needed_until: Time) -> (String, String) {
         let lifetime = account.lifetime.unwrap_or(self.facts.lifetime);
         let needed = self.days_until(needed_until);
@@ -336,20 +348,21 @@ impl Users<'_> {
         (format!(" PASSWORD EXPIRE INTERVAL {needed} DAY"), format!(", which expires after {needed} days"))
     }
 
-    /// Full days by the server's clock, the last one begun.
+    /// Returns the days until `time` by the server's clock, rounded up.
     fn days_until(&self, time: Time) -> u64 {
         (time.0 / 1_000).saturating_sub(self.facts.now).div_ceil(DAY_SECONDS)
     }
 
-    /// A password in a statement as it is, for servers that take no hash.
+    /// Returns the `IDENTIFIED` clause with a plaintext password, for servers that do not accept hashes.
     fn plain(&self, login: &Login, account: Option<&Account>) -> Result<Zeroizing<String>, Fault> {
         if !self.is_private {
             return Err(Fault::permanent(
-                "the server takes no hashed password, and without TLS anyone on the way could read it",
+                "the server does not accept hashed passwords, and without TLS the password would be sent unencrypted",
             ));
         }
         let text = Zeroizing::new(literal(login.password()));
-        // Unless it is named, the server changes the plugin of an account to its default, and MySQL then keeps no old password.
+        // Unless the plugin is named, the server resets it to the default, and MySQL then does not retain the old
+        // password.
         let plugin = account.and_then(|account| account.methods.iter().find(|method| method.is_known()));
         let plugin = plugin.map(|method| method.plugin.as_str());
         Ok(Zeroizing::new(match (self.facts.dialect, plugin) {
@@ -365,7 +378,8 @@ impl Users<'_> {
         self.session.run(statement).await.map_err(|error| answer::sent(&error))
     }
 
-    /// Sends a statement with a secret, and finds out why it is refused: the error itself does not always say.
+    /// Sends a statement with a secret. If it fails, reads the warnings, because the error does not always give the
+    /// reason.
     async fn change(&mut self, statement: Zeroizing<String>, login: &Login) -> Result<(), Fault> {
         let Err(error) = self.session.run_secret(statement).await else { return Ok(()) };
         let mut fault = answer::sent(&error);
@@ -385,7 +399,7 @@ fn alternatives(methods: &[Method]) -> Zeroizing<String> {
     Zeroizing::new(format!("IDENTIFIED VIA {}", clauses.join(" OR ")))
 }
 
-/// The same for MySQL, whose hashes may hold any character.
+/// The authentication clause for MySQL, in hexadecimal because its hashes may contain any character.
 fn by_hash(method: &Method) -> String {
     let bytes: String = method.stored.bytes().map(|byte| format!("{byte:02X}")).collect();
     format!("IDENTIFIED WITH {} AS 0x{bytes}", literal(&method.plugin))
