@@ -10,25 +10,25 @@ use rustls::AlertDescription;
 
 type Cause = Arc<dyn std::error::Error + Send + Sync>;
 
-/// The server will answer later: it loads its data, runs a script, or is not in order for the moment.
+/// Transient errors: the server is loading its data, running a script, or temporarily unavailable.
 const PASSING: [&str; 7] =
     ["BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "READONLY", "TRYAGAIN"];
-/// The user may not do that.
+/// The user lacks the permission.
 pub const DENIED: &str = "NOPERM";
-/// Any other refusal; of a command that always has the right form, that there is no such command.
+/// The generic error code. For a well-formed command, it means that the server has no such command.
 pub const NO_SUCH: &str = "ERR";
 
-/// What a refused login tells of the password.
+/// Classifies a failed login by what it proves about the password.
 pub fn login_refused(error: &RedisError) -> Probe {
     match error.code() {
-        // It says the same of a wrong password, a user that is off, and one that does not exist.
+        // Redis uses this code for a wrong password, a disabled user and an unknown user.
         Some("WRONGPASS") => Probe::Refused(said(error)),
         Some(_) => Probe::Unknown(Fault::unreachable(said(error))),
         None => Probe::Unknown(not_connected(error)),
     }
 }
 
-/// Why the administrative user has no connection.
+/// Classifies a failed admin login.
 pub fn admin_refused(error: &RedisError, username: &str) -> Fault {
     match error.code() {
         Some("WRONGPASS" | "NOAUTH") => Fault::wrong_credential(format!(
@@ -40,7 +40,7 @@ pub fn admin_refused(error: &RedisError, username: &str) -> Fault {
     }
 }
 
-/// Why a command failed that was sent: without the server's word that it failed, it may have taken effect.
+/// Classifies a failed write. It may have taken effect unless the server reported the failure.
 pub fn sent(error: &RedisError) -> Fault {
     match error.code() {
         None => Fault::lost(format!("the connection was lost before the reply: {error}")),
@@ -50,32 +50,31 @@ pub fn sent(error: &RedisError) -> Fault {
     }
 }
 
-/// Why a command failed that changes nothing.
+/// Classifies the failure of a read-only command.
 pub fn unsent(error: &RedisError) -> Fault {
     Fault { effect: provider_sdk::Effect::None, ..sent(error) }
 }
 
-/// Whether a server refuses to write its users down because it has no file for them. With a file that it cannot write it answers by
-/// the same code.
+/// Whether `ACL SAVE` failed because the server has no ACL file. An unwritable file gives the same error code.
 pub fn has_no_acl_file(error: &RedisError) -> bool {
     error.code() == Some(NO_SUCH)
         && error.detail().is_some_and(|text| text.contains("not configured to use an ACL file"))
 }
 
-/// No connection, and no answer of the server that says why.
+/// Classifies a connection failure without a server error.
 fn not_connected(error: &RedisError) -> Fault {
-    let refused = tls_error(error);
-    let class = if refused.is_some() { FailureClass::Permanent } else { FailureClass::Unreachable };
+    let tls_cause = tls_error(error);
+    let class = if tls_cause.is_some() { FailureClass::Permanent } else { FailureClass::Unreachable };
     let fault = Fault::new(class, error.to_string());
-    match refused {
+    match tls_cause {
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
-            fault.advised("it asks for a certificate: give the secrets `client_certificate` and `client_key`")
+            fault.advised("the server requires a client certificate: provide the secrets `client_certificate` and `client_key`")
         }
         _ => with_certificate_advice(fault),
     }
 }
 
-/// Why TLS itself, and not the network under it, ended the connection, if it did.
+/// Returns the TLS error, if the connection failed in TLS rather than in the network.
 fn tls_error(error: &RedisError) -> Option<&rustls::Error> {
     let cause = error.source()?.downcast_ref::<Cause>()?;
     let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);

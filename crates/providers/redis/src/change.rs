@@ -4,28 +4,28 @@ use provider_sdk::{Effect, Fault, InstallRequest, RetireRequest, TemporaryUser};
 
 use crate::{permissions, servers::Server, session::Session, user::hash};
 
-/// A new password for a user, at a server that has it and can write it down.
+/// A new password for a user, prepared for a server that has the user and can persist it.
 pub struct Change<'a> {
     session: &'a Session,
     rules: Vec<String>,
 }
 
 impl<'a> Change<'a> {
-    /// Makes sure that a server will take the change. `None` if it is not concerned: it was found, and does not know the
-    /// user.
-    pub async fn prepare(server: &'a Server, installing: &InstallRequest<'_>) -> Result<Option<Self>, Fault> {
+    /// Checks that a server will accept the change. Returns `None` for a server that is not required and does not have
+    /// the user.
+    pub async fn prepare(server: &'a Server, request: &InstallRequest<'_>) -> Result<Option<Self>, Fault> {
         let session = server.session()?;
-        let name = &installing.login.principal;
+        let name = &request.login.principal;
         let Some(user) = session.user(name).await? else {
-            let what =
+            let message =
                 format!("there is no user `{name}` at {}: create it with its rules first", session.place);
-            return if server.is_needed { Err(Fault::rejected(what)) } else { Ok(None) };
+            return if server.is_needed { Err(Fault::rejected(message)) } else { Ok(None) };
         };
         // Detect a server that cannot persist its users before changing them.
         session.save().await.map_err(|fault| Fault { effect: Effect::None, ..fault })?;
-        let current = installing.current.filter(|current| current.principal == *name);
+        let current = request.current.filter(|current| current.principal == *name);
         let current = current.map(|current| hash(current.password()));
-        Ok(Some(Self { session, rules: user.adding(&hash(installing.login.password()), current.as_deref()) }))
+        Ok(Some(Self { session, rules: user.adding(&hash(request.login.password()), current.as_deref()) }))
     }
 
     pub async fn make(&self, name: &str) -> Result<(), Fault> {
@@ -37,15 +37,15 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Ends a login at a server. One that was down when the survivor came learns of it now.
-pub async fn end(server: &Server, ending: &RetireRequest<'_>) -> Result<(), Fault> {
+/// Retires a login at a server. Also installs the surviving login, in case the server was down when that was installed.
+pub async fn end(server: &Server, request: &RetireRequest<'_>) -> Result<(), Fault> {
     let session = server.session()?;
-    let name = &ending.login.principal;
-    let survivor = ending.survivor.map(|survivor| (&survivor.principal, hash(survivor.password())));
-    // Rules for a user that does not exist would make it.
+    let name = &request.login.principal;
+    let survivor = request.survivor.map(|survivor| (&survivor.principal, hash(survivor.password())));
+    // Setting rules for a user that does not exist would create it.
     if let Some(user) = session.user(name).await? {
         let rules = match &survivor {
-            Some((same, kept)) if *same == name => user.removing(&hash(ending.login.password()), kept),
+            Some((same, kept)) if *same == name => user.removing(&hash(request.login.password()), kept),
             Some(_) | None => vec!["off".to_owned(), "resetpass".to_owned()],
         };
         if !rules.is_empty() {
@@ -66,23 +66,23 @@ pub async fn cut(server: &Server, name: &str) -> Result<u64, Fault> {
     if session.user(name).await?.is_none() {
         return Ok(0);
     }
-    // The server does one thing at a time: when it answers, none is left that was there before.
+    // The server runs one command at a time, so all earlier connections are closed when it replies.
     let count = session.send(&["CLIENT", "KILL", "USER", name]).await?;
     session.save().await?;
     Ok(count)
 }
 
-/// Makes a temporary user with the rules for `may`, or those of another user.
+/// Creates a temporary user with the rules for `may`, or with a copy of another user's rules.
 pub async fn lend(server: &Server, name: &str, temporary: &TemporaryUser) -> Result<(), Fault> {
     let session = server.session()?;
     let missing = || Fault::rejected(format!("there is no user `{}` at {}", temporary.role, session.place));
-    let lent = match &temporary.may {
+    let granted = match &temporary.may {
         Some(may) => permissions::rules(may, session.about.is_clustered),
         None => session.user(&temporary.role).await?.ok_or_else(missing)?.rules,
     };
     let secret = format!("#{}", hash(temporary.login.password()));
     let mut rules = vec!["reset".to_owned(), secret, "on".to_owned()];
-    rules.extend(lent);
+    rules.extend(granted);
     session.set(name, &rules).await?;
     session.save().await
 }
@@ -93,7 +93,7 @@ pub async fn delete(server: &Server, name: &str) -> Result<(), Fault> {
     session.save().await
 }
 
-/// What came of a change at several servers.
+/// The results of a change at several servers.
 #[derive(Default)]
 pub struct Tally {
     done: usize,
@@ -101,14 +101,14 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn of(all: impl IntoIterator<Item = Result<(), Fault>>) -> Self {
+    pub fn of(results: impl IntoIterator<Item = Result<(), Fault>>) -> Self {
         let mut tally = Self::default();
-        all.into_iter().for_each(|one| tally.add(one));
+        results.into_iter().for_each(|result| tally.add(result));
         tally
     }
 
-    pub fn add(&mut self, one: Result<(), Fault>) {
-        match one {
+    pub fn add(&mut self, result: Result<(), Fault>) {
+        match result {
             Ok(()) => self.done += 1,
             Err(fault) => self.missed.push(fault),
         }
@@ -122,7 +122,7 @@ impl Tally {
         {
             return Err(fault);
         }
-        let missed: String = missed.map(|fault| format!("; not everywhere: {fault}")).collect();
+        let missed: String = missed.map(|fault| format!("; failed elsewhere: {fault}")).collect();
         Ok(format!("{done} at {}{missed}", count(self.done)))
     }
 }

@@ -1,4 +1,4 @@
-//! Who is connected, as `CLIENT LIST` tells it.
+//! Parses and samples `CLIENT LIST`.
 
 use std::{
     collections::BTreeMap,
@@ -15,21 +15,21 @@ use crate::{answer, session::Session};
 /// How long and how often to sample connections.
 const WATCHED_FOR: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(80);
-/// Most clients to name in a message.
+/// Maximum number of clients to name in a message.
 const NAMED: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
-    /// Never given twice by one server.
+    /// Never reused by the same server.
     id: u64,
-    /// Where it comes from, without the port.
+    /// The client's address, without the port.
     pub host: String,
-    /// What it calls itself; empty for most.
+    /// The name that the client has set. Empty for most.
     name: String,
     pub user: String,
-    /// Since its last command.
+    /// Time since the client's last command.
     pub idle: Span,
-    /// Whether it copies the server's data.
+    /// Whether the client is a replica.
     pub is_replica: bool,
 }
 
@@ -50,15 +50,16 @@ impl Client {
         client
     }
 
-    /// What the servers need this login for themselves, if they do.
+    /// Describes the connection if it comes from a replica or a Sentinel.
     pub fn duty(&self) -> Option<String> {
         if self.is_replica {
-            return Some(format!("the replica at {} copies its data", self.host));
+            return Some(format!("the replica at {} replicates from", self.host));
         }
         self.name.starts_with("sentinel-").then(|| format!("the Sentinel at {} watches", self.host))
     }
 
-    /// Whether it was surely opened or sent a command after an instant. Redis reports its idle time in whole seconds.
+    /// Whether the client certainly connected or sent a command after `since`. Redis reports idle time in whole
+    /// seconds.
     fn is_active_after(&self, since: Time, now: Time) -> bool {
         now.0.saturating_sub(self.idle.0.saturating_add(1_000)) > since.0
     }
@@ -77,23 +78,23 @@ pub async fn list(session: &Session) -> Result<Option<Vec<Client>>, Fault> {
 pub async fn usage(sessions: &[&Session], user: &str, since: Time) -> Result<LoginActivity, Fault> {
     let until = Instant::now() + WATCHED_FOR;
     let mut seen = BTreeMap::new();
-    let mut is_told = false;
+    let mut is_listed = false;
     loop {
         for (server, listed) in
             join_all(sessions.iter().map(|session| list(session))).await.into_iter().enumerate()
         {
             let Some(clients) = listed? else { continue };
-            is_told = true;
+            is_listed = true;
             let now = now();
             let fresh = clients.into_iter().filter(|it| it.user == user && it.is_active_after(since, now));
             seen.extend(fresh.map(|client| ((server, client.id), client)));
         }
-        if !is_told || Instant::now() >= until {
+        if !is_listed || Instant::now() >= until {
             break;
         }
         sleep(PAUSE).await;
     }
-    Ok(match (is_told, seen.is_empty()) {
+    Ok(match (is_listed, seen.is_empty()) {
         (false, _) => LoginActivity::Unsupported,
         (true, true) => LoginActivity::Idle,
         (true, false) => LoginActivity::Active(describe(seen.values())),

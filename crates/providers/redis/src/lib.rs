@@ -1,5 +1,5 @@
-//! Redis (tested with 7.0) and Valkey. A user can have several passwords. Revolve sends hashes, and the password itself only
-//! to log in. Users are not replicated, so every change goes to each declared server, cluster member and replica.
+//! Redis (tested with 7.0) and Valkey. A user can have several passwords. Revolve sends hashes, and the password itself
+//! only to log in. Users are not replicated, so every change goes to each declared server, cluster member and replica.
 
 mod answer;
 mod change;
@@ -35,7 +35,7 @@ use provider_sdk::{
     Verification,
     params::{Description, ParamError},
     preflight::pass,
-    target::{TargetKind, protect_admin, refused},
+    target::{AccountNameError, OwnLoginError, StrategyError, TargetKind, protect_admin, refused},
 };
 use servers::Server;
 use session::Connector;
@@ -55,22 +55,24 @@ impl TargetKind for Redis {
         let settings = Settings::parse(&target.params)?;
         let mut roles = target.break_glass_roles.iter();
         let refused = roles.find_map(|role| match *role == settings.admin_user {
-            true => Some(format!("`{role}` administers the server: break-glass does not hand it out")),
-            false => check_user(role).err(),
+            true => {
+                Some(format!("`{role}` is the administrative user, so it is not allowed for break-glass"))
+            }
+            false => check_user(role).err().map(|error| error.to_string()),
         });
         refused.map_or(Ok(()), |reason| Err(ParamError::invalid("breakGlassRoles", reason)))
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         supports(strategy)
     }
 
-    /// Each server is changed by itself: a failure in between would leave two different passwords.
-    fn check_own_login(&self, strategy: &Strategy) -> Result<(), String> {
+    /// Servers are changed one by one, so a failure in between would leave them with different passwords.
+    fn check_own_login(&self, strategy: &Strategy) -> Result<(), OwnLoginError> {
         if matches!(strategy, Strategy::Overlapping { .. }) {
             Ok(())
         } else {
-            Err("Redis needs `strategy: overlapping` for it".into())
+            Err(OwnLoginError::NeedsOverlapping { product: "Redis" })
         }
     }
 
@@ -103,18 +105,18 @@ impl TargetKind for Redis {
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), String> {
+fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
         && first == second
     {
-        return Err(format!("alternating-users needs two users, not `{first}` twice"));
+        return Err(StrategyError::SameUserTwice { noun: "users", name: first.clone() });
     }
-    strategy.usernames().into_iter().try_for_each(check_user)
+    Ok(strategy.usernames().into_iter().try_for_each(check_user)?)
 }
 
-fn check_user(name: &str) -> Result<(), String> {
+fn check_user(name: &str) -> Result<(), AccountNameError> {
     if name.is_empty() || name.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err(format!("`{name}` cannot be a user: it must be a name without spaces"));
+        return Err(AccountNameError::invalid(name, "a user", "it must be a name without spaces"));
     }
     Ok(())
 }
@@ -130,7 +132,7 @@ struct Survey {
     found: Vec<PreflightIssue>,
     /// The users that can log in with a password now, each with its server's index.
     live: Vec<(usize, String)>,
-    /// What `manage_second_user` has to do, each with its server's index.
+    /// The repairs that `manage_second_user` has to make, each with its server's index.
     repairs: Vec<(usize, preflight::UserRepair)>,
 }
 
@@ -143,30 +145,30 @@ impl Redises {
         protect_admin(request, |name| name == self.admin.principal)
     }
 
-    /// Finds obstacles. If `is_urgent`, one usable server is enough, and obstacles at the others become notices.
+    /// Runs the read-only checks. If `is_urgent`, one usable server is enough, and issues at the others become notices.
     async fn survey(
         &self,
         servers: &[Server],
-        wanted: &Requirements<'_>,
+        requirements: &Requirements<'_>,
         is_urgent: bool,
     ) -> Result<Survey, Fault> {
         let name = &self.admin.principal;
-        if let Some(strategy) = wanted.strategy {
+        if let Some(strategy) = requirements.strategy {
             supports(strategy).map_err(Fault::permanent)?;
-            if !wanted.is_own_login && strategy.usernames().contains(&name.as_str()) {
+            if !requirements.is_own_login && strategy.usernames().contains(&name.as_str()) {
                 return Err(Fault::permanent(format!(
-                    "`{name}` is the administrative user and cannot end itself"
+                    "`{name}` is the administrative user and cannot revoke its own login"
                 )));
             }
         }
         let mut repairs = Vec::new();
         let (mut found, mut live, mut faults) = (Vec::new(), Vec::new(), Vec::new());
         for (index, server) in servers.iter().enumerate() {
-            match preflight::at(server, self.connector.settings(), wanted).await {
-                Ok(here) => {
-                    found.push(here.obstacles);
-                    repairs.extend(here.repair.map(|repair| (index, repair)));
-                    live.extend(here.live.into_iter().map(|name| (index, name)));
+            match preflight::at(server, self.connector.settings(), requirements).await {
+                Ok(result) => {
+                    found.push(result.obstacles);
+                    repairs.extend(result.repair.map(|repair| (index, repair)));
+                    live.extend(result.live.into_iter().map(|name| (index, name)));
                 }
                 Err(fault) if server.is_needed && !is_urgent => return Err(fault),
                 Err(fault) => faults.push(fault),
@@ -177,21 +179,21 @@ impl Redises {
         {
             return Err(fault.clone());
         }
-        if is_urgent && found.iter().any(|here| pass(here).is_ok()) {
+        if is_urgent && found.iter().any(|result| pass(result).is_ok()) {
             let missing = found.iter_mut().flatten().filter(|one| one.severity == IssueSeverity::Missing);
             missing.for_each(|one| one.severity = IssueSeverity::Notice);
         }
         let mut found: Vec<PreflightIssue> = found.into_iter().flatten().collect();
         found.extend(faults.into_iter().map(|fault| PreflightIssue::notice(fault.message)));
         found.extend(preflight::of_replicas(servers));
-        // Nobody has a login in an emergency: that of the replicas has ended as well.
-        if let Some(strategy) = wanted.strategy.filter(|_| !is_urgent) {
+        // In an emergency no login works, including that of the replicas, so there is nothing to protect.
+        if let Some(strategy) = requirements.strategy.filter(|_| !is_urgent) {
             found.extend(preflight::of_followers(servers, strategy).await?);
         }
         Ok(Survey { found, live, repairs })
     }
 
-    /// Changes every server at once; in the order of the servers.
+    /// Runs `change` at every server concurrently, and returns the results in the order of the servers.
     async fn at_each<'a, T, F: Future<Output = Result<T, Fault>>>(
         servers: &'a [Server],
         change: impl Fn(&'a Server) -> F,
@@ -199,7 +201,7 @@ impl Redises {
         join_all(servers.iter().map(change)).await
     }
 
-    /// Logs in twice, and then with a wrong password: a server that takes any proves nothing.
+    /// Logs in twice, then tries a wrong password: a server that accepts any password proves nothing.
     async fn verify_at(&self, server: &Server, login: &Login) -> Result<Probe, Fault> {
         if !server.concerns(&login.principal).await {
             return Ok(self.connector.try_at(server, login).await);
@@ -207,9 +209,10 @@ impl Redises {
         for _ in 0..VERIFICATIONS {
             match self.connector.try_at(server, login).await {
                 Probe::Live => {}
-                Probe::Refused(why) => {
-                    let what = format!("`{}` is refused at {}: {why}", login.principal, server.endpoint);
-                    return Err(Fault::retryable(what));
+                Probe::Refused(reason) => {
+                    let message =
+                        format!("`{}` is refused at {}: {reason}", login.principal, server.endpoint);
+                    return Err(Fault::retryable(message));
                 }
                 other @ (Probe::Admitted(_) | Probe::Unknown(_) | Probe::Unasked(_)) => return Ok(other),
             }
@@ -232,20 +235,20 @@ impl Redises {
 
 #[async_trait]
 impl Provider for Redises {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut found = self.survey(&self.find().await, &wanted, false).await?.found;
-        found.extend(self.connector.settings().network.tls.unverified_notice());
-        Ok(found)
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+        let mut issues = self.survey(&self.find().await, &requirements, false).await?.found;
+        issues.extend(self.connector.settings().network.tls.unverified_notice());
+        Ok(issues)
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        let is_urgent = wanted.current.is_none();
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        let is_urgent = requirements.current.is_none();
         let servers = self.find().await;
-        let Survey { found, live, repairs } = self.survey(&servers, &wanted, is_urgent).await?;
+        let Survey { found, live, repairs } = self.survey(&servers, &requirements, is_urgent).await?;
         pass(&found)?;
         for (index, name) in live {
-            let anyone = Login::new(name, Password::generate(&SecretPolicy::default()));
-            self.refuse_any_password(&servers[index], &anyone).await?;
+            let random_login = Login::new(name, Password::generate(&SecretPolicy::default()));
+            self.refuse_any_password(&servers[index], &random_login).await?;
         }
         for (index, repair) in repairs {
             let session = servers[index].session()?;
@@ -258,47 +261,48 @@ impl Provider for Redises {
     /// A login is live only if every server accepts it, so that a partial install is repeated.
     async fn probe(&self, login: &Login) -> Probe {
         let servers = self.find().await;
-        let tried = servers.iter().map(|server| async move {
+        let probes = servers.iter().map(|server| async move {
             match server.concerns(&login.principal).await {
                 true => self.connector.try_at(server, login).await,
                 false => Probe::Live,
             }
         });
         let mut failed: Vec<Probe> =
-            join_all(tried).await.into_iter().filter(|probe| *probe != Probe::Live).collect();
+            join_all(probes).await.into_iter().filter(|probe| *probe != Probe::Live).collect();
         let refused = failed.iter().position(|probe| matches!(probe, Probe::Refused(_)));
         if failed.is_empty() { Probe::Live } else { failed.swap_remove(refused.unwrap_or_default()) }
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let name = &installing.login.principal;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let name = &request.login.principal;
         let servers = self.find().await;
         let (mut changes, mut tally) = (Vec::new(), Tally::default());
         for server in &servers {
-            match Change::prepare(server, installing).await {
+            match Change::prepare(server, request).await {
                 Ok(change) => changes.extend(change),
-                Err(fault) if server.is_needed && !installing.is_urgent => return Err(fault),
+                Err(fault) if server.is_needed && !request.is_urgent => return Err(fault),
                 Err(fault) => tally.add(Err(fault)),
             }
         }
         for change in changes {
-            let made = change.make(name).await;
-            if !installing.is_urgent {
-                made.clone()?;
+            let result = change.make(name).await;
+            if !request.is_urgent {
+                result.clone()?;
             }
-            tally.add(made);
+            tally.add(result);
         }
         tally.tell(&format!("`{name}` has a new password"))
     }
 
-    /// Proves it at each server that answers: one that does not was down when the login was installed, or has it.
+    /// Verifies the login at each server that responds. One that does not either has the login, or was already down
+    /// when it was installed.
     async fn verify(&self, login: &Login) -> Result<Verification, Fault> {
         let servers = self.find().await;
         let mut places = Vec::new();
-        for (server, seen) in
+        for (server, result) in
             servers.iter().zip(Self::at_each(&servers, |server| self.verify_at(server, login)).await)
         {
-            places.push((server.endpoint.to_string(), seen?));
+            places.push((server.endpoint.to_string(), result?));
         }
         let live = places.iter().filter(|(_, probe)| *probe == Probe::Live).count();
         if live == 0 {
@@ -307,7 +311,7 @@ impl Provider for Redises {
                 Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => None,
             });
             return Err(
-                unknown.unwrap_or_else(|| Fault::retryable("no server was there to try the login at"))
+                unknown.unwrap_or_else(|| Fault::retryable("no server was available to verify the login"))
             );
         }
         let note = format!(
@@ -318,26 +322,27 @@ impl Provider for Redises {
         Ok(Verification { note, places: if places.len() == 1 { Vec::new() } else { places } })
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        self.protect_admin(ending)?;
-        let name = &ending.login.principal;
-        let ended = Self::at_each(&self.find().await, |server| change::end(server, ending)).await;
-        Tally::of(ended).tell(&match ending.survivor.is_some_and(|survivor| survivor.principal == *name) {
-            true => format!("`{name}` has one password less"),
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        self.protect_admin(request)?;
+        let name = &request.login.principal;
+        let results = Self::at_each(&self.find().await, |server| change::end(server, request)).await;
+        Tally::of(results).tell(&match request.survivor.is_some_and(|survivor| survivor.principal == *name) {
+            true => format!("`{name}` no longer has the old password"),
             false => format!("`{name}` is off and has no password"),
         })
     }
 
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(ending)?;
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(request)?;
         let servers = self.find().await;
-        let cut = Self::at_each(&servers, |server| change::cut(server, &ending.login.principal)).await;
-        if cut.iter().all(Result::is_err) {
-            return cut.into_iter().collect::<Result<Vec<u64>, _>>().map(|_| ClosedSessions::default());
+        let results = Self::at_each(&servers, |server| change::cut(server, &request.login.principal)).await;
+        if results.iter().all(Result::is_err) {
+            return results.into_iter().collect::<Result<Vec<u64>, _>>().map(|_| ClosedSessions::default());
         }
-        // `unseen` reports unreachable servers that are not awaited.
-        let relevant = servers.iter().zip(cut).filter(|(server, cut)| cut.is_ok() || server.is_awaited());
-        Ok(relevant.map(|(server, cut)| (server.endpoint.to_string(), cut)).collect())
+        // `hidden_sessions` reports unreachable servers that are not awaited.
+        let relevant =
+            servers.iter().zip(results).filter(|(server, result)| result.is_ok() || server.is_awaited());
+        Ok(relevant.map(|(server, result)| (server.endpoint.to_string(), result)).collect())
     }
 
     fn topology(&self) -> Option<&dyn Topology> {
@@ -371,38 +376,42 @@ impl Topology for Redises {
 
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
         let servers = self.find().await;
-        let tried = servers.iter().map(|server| async move {
+        let probes = servers.iter().map(|server| async move {
             (server.endpoint.to_string(), self.connector.try_at(server, login).await)
         });
-        join_all(tried).await
+        join_all(probes).await
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
         self.connector.try_for_consumers(login).await
     }
 
-    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
-        self.protect_admin(ending)?;
+    async fn sever_at(
+        &self,
+        request: &RetireRequest<'_>,
+        places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        self.protect_admin(request)?;
         let all = self.find().await;
         let servers: Vec<Server> =
             all.into_iter().filter(|server| places.contains(&server.endpoint.to_string())).collect();
-        let cut = Self::at_each(&servers, |server| change::cut(server, &ending.login.principal)).await;
-        Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(cut).collect())
+        let results = Self::at_each(&servers, |server| change::cut(server, &request.login.principal)).await;
+        Ok(servers.iter().map(|server| server.endpoint.to_string()).zip(results).collect())
     }
 }
 
 #[async_trait]
 impl TemporaryUsers for Redises {
     async fn check_permissions(&self, may: &Permissions) -> Result<Vec<PreflightIssue>, Fault> {
-        let mut found = permissions::obstacles(may);
-        if found.is_empty() {
+        let mut issues = permissions::obstacles(may);
+        if issues.is_empty() {
             let servers = self.find().await;
-            found = self.survey(&servers, &Requirements::default(), true).await?.found;
-            if pass(&found).is_ok() {
-                found.extend(preflight::of_default_user(&servers).await?);
+            issues = self.survey(&servers, &Requirements::default(), true).await?.found;
+            if pass(&issues).is_ok() {
+                issues.extend(preflight::of_default_user(&servers).await?);
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 
     async fn right_to_all_data(&self, role: &str) -> Result<Option<String>, Fault> {
@@ -424,11 +433,11 @@ impl TemporaryUsers for Redises {
             }
             None => (std::slice::from_ref(role), role.as_str()),
         };
-        let wanted = Requirements { break_glass_roles: roles, ..Requirements::default() };
+        let requirements = Requirements { break_glass_roles: roles, ..Requirements::default() };
         let servers = self.find().await;
-        pass(&self.survey(&servers, &wanted, true).await?.found)?;
-        let lent = Self::at_each(&servers, |server| change::lend(server, name, temporary)).await;
-        Tally::of(lent).tell(&format!("`{name}` has the rules of `{source}` until Revolve removes it,"))
+        pass(&self.survey(&servers, &requirements, true).await?.found)?;
+        let results = Self::at_each(&servers, |server| change::lend(server, name, temporary)).await;
+        Tally::of(results).tell(&format!("`{name}` has the rules of `{source}` until Revolve removes it,"))
     }
 
     async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
@@ -472,9 +481,9 @@ impl Inspector for Redises {
 
     async fn list_logins(&self) -> Result<Vec<String>, Fault> {
         let servers = self.find().await;
-        let answering = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
+        let reachable = servers.iter().find(|server| server.session().is_ok()).unwrap_or(&servers[0]);
         // Each line is `user NAME` and the rules.
-        let lines: Vec<String> = answering.session()?.ask(&["ACL", "LIST"]).await?;
+        let lines: Vec<String> = reachable.session()?.ask(&["ACL", "LIST"]).await?;
         let names = lines.iter().filter_map(|line| line.split(' ').nth(1));
         Ok(names.filter(|name| *name != self.admin.principal).map(str::to_owned).collect())
     }
@@ -490,10 +499,10 @@ impl Inspector for Redises {
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
         let servers = self.find().await;
-        let unseen = servers.iter().filter(|server| !server.is_awaited());
-        let unseen: Vec<String> =
-            unseen.filter_map(|it| it.session().err()).map(|fault| fault.message).collect();
-        Ok((!unseen.is_empty()).then(|| format!("sessions may go on at {}", unseen.join("; "))))
+        let hidden = servers.iter().filter(|server| !server.is_awaited());
+        let hidden: Vec<String> =
+            hidden.filter_map(|it| it.session().err()).map(|fault| fault.message).collect();
+        Ok((!hidden.is_empty()).then(|| format!("sessions may remain open at {}", hidden.join("; "))))
     }
 }
 

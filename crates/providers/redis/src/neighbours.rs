@@ -2,65 +2,68 @@
 
 use provider_sdk::network::Endpoint;
 
-/// A server by its own words.
+/// What a server reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerInfo {
-    /// Another one at each start: two addresses with the same one lead to the same server.
+    /// The `run_id`, which changes at each start. Two addresses with the same one belong to the same server.
     pub run: String,
-    /// By which the members of a cluster know it.
+    /// The cluster node id.
     pub id: Option<String>,
     pub is_clustered: bool,
     pub is_replica: bool,
     pub has_config_file: bool,
 }
 
-/// Another server by the words of one that has a connection to it, or had one.
+/// Another server, as reported by one that is or was connected to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Neighbour {
     pub endpoint: Endpoint,
-    /// By which the members of its cluster, or Sentinel, know it.
+    /// The id under which the cluster or Sentinel knows it.
     pub id: Option<String>,
-    /// Whether some of the keys are written there alone.
+    /// Whether it is the only server that accepts writes for some keys.
     pub is_needed: bool,
-    /// Whether the others do not reach it either.
+    /// Whether the reporting server cannot reach it either.
     pub is_away: bool,
 }
 
-/// Reads what `INFO` says: the server itself, its replicas, and the one that it copies.
+/// Parses `INFO` into the server itself, and its replicas and primary.
 pub fn read_info(text: &str) -> (ServerInfo, Vec<Neighbour>) {
     let is = |name: &str, value: &str| field(text, name) == Some(value);
-    let about = ServerInfo {
+    let info = ServerInfo {
         run: field(text, "run_id").unwrap_or_default().to_owned(),
         id: None,
         is_clustered: is("cluster_enabled", "1"),
         is_replica: is("role", "slave"),
         has_config_file: field(text, "config_file").is_some_and(|path| !path.is_empty()),
     };
-    let plain = |endpoint, is_needed, is_away| Neighbour { endpoint, id: None, is_needed, is_away };
-    let copied = field(text, "master_host").zip(field(text, "master_port"));
-    let copied = copied.and_then(|(host, port)| endpoint(host, port));
-    let mut others: Vec<_> =
-        copied.map(|endpoint| plain(endpoint, true, !is("master_link_status", "up"))).into_iter().collect();
+    let without_id = |endpoint, is_needed, is_away| Neighbour { endpoint, id: None, is_needed, is_away };
+    let primary = field(text, "master_host").zip(field(text, "master_port"));
+    let primary = primary.and_then(|(host, port)| endpoint(host, port));
+    let mut others: Vec<_> = primary
+        .map(|endpoint| without_id(endpoint, true, !is("master_link_status", "up")))
+        .into_iter()
+        .collect();
     // Such as `slave0:ip=10.0.0.7,port=6379,state=online,offset=42,lag=0`.
     let replicas =
         text.lines().filter_map(|line| line.strip_prefix("slave")?.split_once(":ip=")?.1.split_once(','));
     others.extend(replicas.filter_map(|(host, rest)| {
         let port = rest.split(',').find_map(|part| part.strip_prefix("port="))?;
-        endpoint(host, port.trim()).map(|endpoint| plain(endpoint, false, false))
+        endpoint(host, port.trim()).map(|endpoint| without_id(endpoint, false, false))
     }));
-    (about, others)
+    (info, others)
 }
 
-/// Reads what `CLUSTER NODES` says: the id of the server itself, and the others. Over TLS, certificates are for host names.
+/// Parses `CLUSTER NODES` into the server's own id and the other members. Prefers host names if `by_name` is set,
+/// because TLS certificates are issued for names.
 pub fn read_nodes(text: &str, by_name: bool) -> (Option<String>, Vec<Neighbour>) {
-    let (mut own, mut others) = (None, Vec::new());
+    let (mut own_id, mut others) = (None, Vec::new());
     for line in text.lines() {
         // Such as `ID 10.0.0.7:6379@16379,host master - 0 0 3 connected 0-5460`.
         let words: Vec<&str> = line.split_whitespace().collect();
         let [id, address, flags, _, _, _, _, link, slots @ ..] = &words[..] else { continue };
         let has = |flag: &str| flags.split(',').any(|it| it == flag);
         if has("myself") {
-            own = Some((*id).to_owned());
+            own_id = Some((*id).to_owned());
             continue;
         }
         let mut parts = address.split(',');
@@ -76,10 +79,10 @@ pub fn read_nodes(text: &str, by_name: bool) -> (Option<String>, Vec<Neighbour>)
             is_away: has("fail") || *link != "connected",
         });
     }
-    (own, others)
+    (own_id, others)
 }
 
-/// Reads what Sentinel says of a server: names and values in turn.
+/// Parses Sentinel's description of a server, which alternates field names and values.
 pub fn read_watched(reply: &[String]) -> Option<Neighbour> {
     let field = |name| reply.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1].as_str());
     let has = |flag: &str| field("flags").is_some_and(|flags| flags.split(',').any(|it| it == flag));
@@ -97,7 +100,7 @@ fn endpoint(host: &str, port: &str) -> Option<Endpoint> {
     (!host.is_empty() && host != "?").then(|| Endpoint { host: host.to_owned(), port })
 }
 
-/// A line of `INFO`.
+/// Returns the value of a field in `INFO`.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
@@ -131,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn sentinel_names_a_replica_that_is_away() {
+    fn sentinel_names_a_replica_that_is_down() {
         let reply = [
             "name",
             "x",
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_read_with_those_of_its_members_that_are_away() {
+    fn cluster_nodes_include_members_that_are_down() {
         let nodes = "\
 a1 10.0.0.1:6379@16379,cache-1 myself,master - 0 0 1 connected 0-99
 b2 10.0.0.2:6379@16379,cache-2,shard-id=7 master - 0 0 2 connected 100-199

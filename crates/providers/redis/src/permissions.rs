@@ -1,5 +1,5 @@
-//! Turns `may` into ACL rules, and ACL rules into rights. Commands are allowed by name: the categories `@read` and `@write` also
-//! hold commands that list or change every key, and grow with each version and module.
+//! Turns `may` into ACL rules, and ACL rules into rights. Commands are allowed by name: the categories `@read` and
+//! `@write` also hold commands that list or change every key, and grow with each version and module.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use provider_sdk::PreflightIssue;
 
 /// Commands that touch no key.
 const CONNECTION: &str = "ping echo hello quit reset client|setname multi exec discard unwatch";
-/// With which clients find their way in a cluster.
+/// Commands that clients need to route requests in a cluster.
 const CLUSTER: &str = "asking readonly readwrite command cluster|slots cluster|shards cluster|nodes";
 /// Commands of Redis 7.0 that only read the keys that they name.
 const READ: &str = "exists type ttl pttl expiretime pexpiretime watch get mget getrange strlen getbit bitcount bitpos \
@@ -20,7 +20,7 @@ const READ: &str = "exists type ttl pttl expiretime pexpiretime watch get mget g
     zcard zcount zlexcount zscore zmscore zrank zrevrank zrange zrangebyscore zrangebylex zrevrange zrevrangebyscore \
     zrevrangebylex zrandmember zscan zdiff zinter zintercard zunion xlen xrange xrevrange xread xpending \
     pfcount geodist geohash geopos geosearch";
-/// Those that change them. The server asks for both permissions where one also answers with a value, as `INCR` does.
+/// Commands that change the keys that they name. Those that also return a value, such as `INCR`, need both permissions.
 const WRITE: &str = "del unlink expire pexpire expireat pexpireat persist rename renamenx \
     set setex psetex setnx mset msetnx append setrange setbit getset getdel getex incr incrby incrbyfloat decr decrby \
     hset hmset hsetnx hdel hincrby hincrbyfloat lpush lpushx rpush rpushx linsert lset lrem ltrim \
@@ -30,25 +30,25 @@ const WRITE: &str = "del unlink expire pexpire expireat pexpireat persist rename
 /// Categories that neither read nor write a key by themselves.
 const NO_DATA: [&str; 5] = ["@admin", "@connection", "@pubsub", "@scripting", "@transaction"];
 
-/// Lists why no server gives `may`.
+/// Reports the parts of `may` that Redis cannot express.
 pub fn obstacles(may: &Permissions) -> Vec<PreflightIssue> {
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     if !may.columns.is_empty() || !may.rows.is_empty() {
-        found.push(PreflightIssue::refused("Redis has no `columns` or `rows`: name narrower key patterns"));
+        issues.push(PreflightIssue::refused("Redis has no `columns` or `rows`: name narrower key patterns"));
     }
     // The server writes patterns unquoted to its files, and would not start again.
     let is_syntax = |c: char| c.is_whitespace() || c.is_control() || "()\"'".contains(c);
     for pattern in may.read.union(&may.write).filter(|it| it.is_empty() || it.contains(is_syntax)) {
-        found.push(PreflightIssue::refused(format!(
+        issues.push(PreflightIssue::refused(format!(
             "`{}` cannot be a key pattern: write `?` for each space, quote or parenthesis",
             pattern.escape_debug()
         )));
     }
-    found
+    issues
 }
 
-/// The rules for permissions without [`obstacles`]. Writing has a selector of its own: some reading commands, such as `STRLEN`, take
-/// either permission on a key.
+/// Returns the ACL rules for permissions that have no [`obstacles`]. Writes get their own selector, because some read
+/// commands, such as `STRLEN`, accept either permission on a key.
 pub fn rules(may: &Permissions, is_clustered: bool) -> Vec<String> {
     let mut rules = vec!["resetchannels".to_owned()];
     rules.extend(allowing(CONNECTION));
@@ -61,7 +61,7 @@ pub fn rules(may: &Permissions, is_clustered: bool) -> Vec<String> {
     if !may.write.is_empty() {
         let key = |it: &String| if may.read.contains(it) { format!("~{it}") } else { format!("%W~{it}") };
         let mut selector: Vec<String> = may.write.iter().map(key).collect();
-        // The server takes no pattern after this one.
+        // The server accepts no further pattern after `~*`.
         if selector.iter().any(|rule| rule == "~*") {
             selector = vec!["~*".to_owned()];
         }
@@ -71,7 +71,8 @@ pub fn rules(may: &Permissions, is_clustered: bool) -> Vec<String> {
     rules
 }
 
-/// The key patterns that these rules give a command for. A category counts unless all of `@read` or `@write` is taken away after it.
+/// Returns the key patterns for which these rules allow a command. A category counts unless a later rule removes all of
+/// `@read` or `@write`.
 pub fn rights(rules: &[String]) -> BTreeSet<Right> {
     let (selectors, root): (Vec<&str>, Vec<&str>) =
         rules.iter().map(String::as_str).partition(|rule| rule.starts_with('('));
@@ -79,7 +80,7 @@ pub fn rights(rules: &[String]) -> BTreeSet<Right> {
     selectors.chain([root]).flat_map(|selector: Vec<&str>| of_selector(&selector)).collect()
 }
 
-/// Whether a command that `may` gives reads or writes.
+/// Classifies a command that `may` allows as a read or a write.
 pub fn action(command: &str) -> Option<Action> {
     let mut lists = [(READ, Action::Read), (WRITE, Action::Write)].into_iter();
     lists.find_map(|(list, action)| list.split(' ').any(|it| it == command).then_some(action))
@@ -89,15 +90,15 @@ fn of_selector(rules: &[&str]) -> Vec<Right> {
     let mut actions = BTreeSet::new();
     for rule in rules {
         let Some((sign, name)) = rule.split_at_checked(1) else { continue };
-        let meant = match name {
+        let affected = match name {
             "@read" => vec![Action::Read],
             "@write" => vec![Action::Write],
             _ if name.starts_with('@') && !NO_DATA.contains(&name) => vec![Action::Read, Action::Write],
             _ => Vec::from_iter(action(name)),
         };
         match (sign, name) {
-            ("+", _) => actions.extend(meant),
-            ("-", "@all" | "@read" | "@write") => actions.retain(|it| !meant.contains(it)),
+            ("+", _) => actions.extend(affected),
+            ("-", "@all" | "@read" | "@write") => actions.retain(|it| !affected.contains(it)),
             _ => {}
         }
     }
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_any_content_are_read() {
+    fn arbitrary_rules_do_not_panic() {
         fuzzing::survives_text(fuzzing::INPUTS, &["user a on %R~é:* -@all +get (~b +@write -set)"], |line| {
             let user = crate::user::User::read(line).unwrap_or_default();
             assert!(rights(&user.rules).iter().all(|right| line.contains(&right.object)));

@@ -1,5 +1,5 @@
-//! The servers of a target: those that are declared, and those that they name. Each keeps its own users, and none hears of a change at
-//! another.
+//! Discovers the servers of a target: the declared ones and those that they report. Each keeps its own users, and
+//! changes to them are not replicated.
 
 use futures::future::join_all;
 use model::{caps, process::attempt::FailureClass};
@@ -16,13 +16,14 @@ use crate::{
 /// A server and the result of the admin login there.
 pub struct Server {
     pub endpoint: Endpoint,
-    /// By which the members of its cluster, or Sentinel, know it.
+    /// The id under which the cluster or Sentinel knows it.
     id: Option<String>,
-    /// Whether it was declared, or some of the keys are written there alone: a login that is refused there does not work.
+    /// Whether it is declared, or is the only server that accepts writes for some keys. A login that such a server
+    /// refuses does not work.
     pub is_needed: bool,
-    /// Whether the others do not reach it either.
+    /// Whether the other servers cannot reach it either.
     is_away: bool,
-    /// Whether another one names it by the same address.
+    /// Whether another server reports it.
     is_named: bool,
     session: Result<Session, Fault>,
 }
@@ -34,7 +35,7 @@ impl Server {
         self.endpoint == other.endpoint || other.id.as_ref().is_some_and(is_known)
     }
 
-    /// Whether it is another address of a server.
+    /// Whether both are the same server under different addresses.
     fn is_twin(&self, other: &Self) -> bool {
         match (&self.session, &other.session) {
             (Ok(one), Ok(two)) => !one.about.run.is_empty() && one.about.run == two.about.run,
@@ -42,12 +43,12 @@ impl Server {
         }
     }
 
-    /// What the administrative user acts with, or why it cannot, and what helps.
+    /// Returns the admin session, or the reason why there is none.
     pub fn session(&self) -> Result<&Session, Fault> {
         self.session.as_ref().map_err(Clone::clone)
     }
 
-    /// Whether a login counts here: a server that was found, and does not know the user, is left alone.
+    /// Whether the user's login must work here. A server that is not required and does not have the user is skipped.
     pub async fn concerns(&self, user: &str) -> bool {
         match &self.session {
             _ if self.is_needed => true,
@@ -61,7 +62,7 @@ impl Server {
         !self.is_needed && self.id.is_none()
     }
 
-    /// Whether what cannot be done here at present is to be done later.
+    /// Whether an operation that fails here must be retried later.
     pub const fn is_awaited(&self) -> bool {
         self.session.is_ok() || self.is_needed || self.is_away
     }
@@ -69,18 +70,18 @@ impl Server {
     fn advise(&mut self) {
         let Err(fault) = &mut self.session else { return };
         if fault.class == FailureClass::WrongCredential {
-            *fault = fault.clone().advised("make this user there as at the others");
+            *fault = fault.clone().advised("create this user there as on the other servers");
         } else if self.is_away {
-            *fault = fault.clone().advised("if it is gone permanently, let the others forget it");
+            *fault = fault.clone().advised("if it is gone permanently, make the other servers forget it");
         } else {
-            let advice = "the other servers do reach it: name it in `endpoints` by an address that leads there from here";
+            let advice = "the other servers can reach it: add it to `endpoints` with an address that Revolve can reach";
             *fault = fault.clone().advised(advice);
         }
     }
 }
 
 impl Connector {
-    /// Connects the administrative user to every server of the target, those included that the declared ones name.
+    /// Opens an admin session at every server of the target, including those that the declared ones report.
     pub async fn find(&self, admin: &Login) -> Vec<Server> {
         let declared = |endpoint: &Endpoint| Neighbour {
             endpoint: endpoint.clone(),
@@ -92,21 +93,21 @@ impl Connector {
         let mut found: Vec<Server> = Vec::new();
         let mut sentinels = self.sentinels();
         while !next.is_empty() {
-            let mut named = Vec::new();
+            let mut reported = Vec::new();
             for (server, others) in join_all(next.into_iter().map(|one| self.enter(one, admin))).await {
-                named.extend(others);
+                reported.extend(others);
                 match found.iter_mut().find(|known| known.is_twin(&server)) {
-                    Some(twin) => {
-                        twin.is_needed |= server.is_needed;
-                        twin.is_named = true;
+                    Some(same) => {
+                        same.is_needed |= server.is_needed;
+                        same.is_named = true;
                     }
                     None => found.push(server),
                 }
             }
-            // They come first: they know more.
+            // Sentinel's entries come first, because Sentinel knows more.
             let watched = self.ask_sentinels(std::mem::take(&mut sentinels), &mut found).await;
             next = Vec::new();
-            for other in watched.into_iter().chain(named) {
+            for other in watched.into_iter().chain(reported) {
                 if let Some(known) = found.iter_mut().find(|known| known.is(&other)) {
                     known.is_needed |= other.is_needed;
                     known.is_named = true;
@@ -123,41 +124,41 @@ impl Connector {
         found
     }
 
-    /// The servers that belong together with those that were found, by the first Sentinel that answers. Where none does, it is open
-    /// which servers there are.
+    /// Returns the servers that the first responding Sentinel groups with those in `found`. If none responds, the set
+    /// of servers is unknown, and a failed entry for a Sentinel is added to `found`.
     async fn ask_sentinels(&self, sentinels: &[Endpoint], found: &mut Vec<Server>) -> Vec<Neighbour> {
-        let mut silent = None;
+        let mut last_failure = None;
         for sentinel in sentinels {
             match self.watched_by(sentinel).await {
                 Ok(mut all) => {
                     let is_found = |one: &Neighbour| found.iter().any(|server| server.is(one));
-                    let is_alone = all.len() == 1;
-                    all.retain(|together| is_alone || together.iter().any(is_found));
+                    let is_only_group = all.len() == 1;
+                    all.retain(|group| is_only_group || group.iter().any(is_found));
                     return all.into_iter().flatten().collect();
                 }
-                Err(fault) => silent = Some((sentinel, fault.message)),
+                Err(fault) => last_failure = Some((sentinel, fault.message)),
             }
         }
-        found.extend(silent.map(|(sentinel, why)| Server {
+        found.extend(last_failure.map(|(sentinel, reason)| Server {
             endpoint: sentinel.clone(),
             id: Some(String::new()),
             is_needed: false,
             is_away: true,
             is_named: true,
             session: Err(Fault::unreachable(format!(
-                "no Sentinel tells which servers there are: {sentinel}: {why}"
+                "failed to get the list of servers from any Sentinel: {sentinel}: {reason}"
             ))),
         }));
         Vec::new()
     }
 
-    async fn enter(&self, one: Neighbour, admin: &Login) -> (Server, Vec<Neighbour>) {
-        let Neighbour { endpoint, id, is_needed, is_away } = one;
-        let entered = match self.may_send_to(&endpoint) {
+    async fn enter(&self, neighbour: Neighbour, admin: &Login) -> (Server, Vec<Neighbour>) {
+        let Neighbour { endpoint, id, is_needed, is_away } = neighbour;
+        let opened = match self.may_send_to(&endpoint) {
             Ok(()) => self.administer(&endpoint, admin).await,
             Err(fault) => Err(fault),
         };
-        let (session, others) = match entered {
+        let (session, others) = match opened {
             Ok((session, others)) => (Ok(session), others),
             Err(fault) => (Err(fault.within(&endpoint.to_string())), Vec::new()),
         };
@@ -169,51 +170,55 @@ impl Connector {
     fn may_send_to(&self, endpoint: &Endpoint) -> Result<(), Fault> {
         match self.is_private() && !self.is_encrypted() && !is_loopback(&endpoint.host) {
             true => Err(Fault::unreachable(
-                "no password is sent to another machine in the clear, unless it is declared",
+                "a password is not sent unencrypted to another host unless that host is declared",
             )),
             false => Ok(()),
         }
     }
 
-    /// Attempts a login where consumers connect, where that is another address.
+    /// Attempts a login at the consumers' address, if that differs from the server's.
     pub async fn try_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
         let place = self.consumers_elsewhere().filter(|place| self.may_send_to(place).is_ok())?;
         Some((place.to_string(), self.probe(place, login).await))
     }
 
-    /// Attempts a login at a server. Of one that nobody could act at it is not said that the login is dead or alive.
+    /// Attempts a login at a server. If the server is not required and has no admin session, a successful login is
+    /// reported as unknown.
     pub async fn try_at(&self, server: &Server, login: &Login) -> Probe {
-        let seen = match &server.session {
-            // To find out the same again would take as long once more.
+        let probe = match &server.session {
+            // Trying again would only wait for the same timeout.
             Err(fault) if fault.class == FailureClass::Unreachable => Probe::Unknown(fault.clone()),
             Ok(_) | Err(_) => self.probe(&server.endpoint, login).await,
         };
-        match (seen, &server.session) {
-            (seen, _) if server.is_needed => seen,
+        match (probe, &server.session) {
+            (probe, _) if server.is_needed => probe,
             (Probe::Live, Err(fault)) => {
-                let what = format!("`{}` logs in there, and cannot be changed: {fault}", login.principal);
-                Probe::Unknown(Fault { message: what, ..fault.clone() })
+                let message = format!("`{}` logs in there, and cannot be changed: {fault}", login.principal);
+                Probe::Unknown(Fault { message, ..fault.clone() })
             }
             (Probe::Unknown(_), Err(fault)) if !server.is_away => Probe::Unasked(fault.message.clone()),
-            (seen, _) => seen,
+            (probe, _) => probe,
         }
     }
 }
 
-/// Servers in networks of their own announce addresses that lead nowhere from here. Where as many were declared by other addresses, they
-/// are the same ones. Members of a cluster are known by their ids.
+/// Removes servers that appear twice because they announce an address in a private network, which Revolve cannot reach.
+/// If at least as many servers were declared under other addresses, they are assumed to be the same ones. Cluster
+/// members are matched by id instead.
 fn leave_out_other_names(found: &mut Vec<Server>, declared: &[Endpoint]) {
     for is_replica in [false, true] {
-        let is_lost = |server: &Server| {
-            let is_found = server.id.is_none() && !declared.contains(&server.endpoint);
-            is_found && server.session.is_err() && server.is_needed != is_replica
+        let is_unreachable = |server: &Server| {
+            let is_discovered = server.id.is_none() && !declared.contains(&server.endpoint);
+            is_discovered && server.session.is_err() && server.is_needed != is_replica
         };
-        let is_renamed = |server: &Server| {
+        let is_unreported = |server: &Server| {
             let session = server.session.as_ref().ok().filter(|_| !server.is_named);
             session.is_some_and(|it| it.about.is_replica == is_replica && !it.about.is_clustered)
         };
-        if found.iter().filter(|it| is_lost(it)).count() <= found.iter().filter(|it| is_renamed(it)).count() {
-            found.retain(|server| !is_lost(server));
+        if found.iter().filter(|it| is_unreachable(it)).count()
+            <= found.iter().filter(|it| is_unreported(it)).count()
+        {
+            found.retain(|server| !is_unreachable(server));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections, and the commands that go over them.
+//! Opens Redis connections and runs commands on them.
 
 use std::{fmt, io, sync::Arc};
 
@@ -23,15 +23,15 @@ use crate::{
 pub struct Connector {
     settings: Settings,
     tls: Option<TlsConnector>,
-    /// The login at the Sentinels, where they ask for one.
+    /// The login for Sentinels that require one.
     watcher: RedisConnectionInfo,
 }
 
 impl Connector {
     pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
         let tls = &settings.network.tls;
-        let own = ClientCertificate::of(access)?.filter(|_| tls.is_enabled());
-        let tls = tls.client_config(own.as_ref())?.map(|config| TlsConnector::from(Arc::new(config)));
+        let certificate = ClientCertificate::of(access)?.filter(|_| tls.is_enabled());
+        let tls = tls.client_config(certificate.as_ref())?.map(|config| TlsConnector::from(Arc::new(config)));
         let watcher = RedisConnectionInfo::default().set_skip_set_lib_name();
         let watcher = match access.get(SENTINEL_PASSWORD) {
             "" => watcher,
@@ -40,7 +40,7 @@ impl Connector {
         Ok(Self { settings, tls, watcher })
     }
 
-    /// Those that are declared.
+    /// Returns the declared servers.
     pub fn servers(&self) -> &[Endpoint] {
         &self.settings.network.servers
     }
@@ -61,12 +61,12 @@ impl Connector {
         &self.settings
     }
 
-    /// Whether nobody on the way to the declared servers can read what is sent.
+    /// Whether connections to the declared servers are safe from eavesdropping.
     pub fn is_private(&self) -> bool {
         self.settings.network.is_private()
     }
 
-    /// Connects the administrative user to a server, and asks it which others there are.
+    /// Opens an admin session at a server, and returns it with the other servers that this one reports.
     pub async fn administer(
         &self,
         server: &Endpoint,
@@ -78,8 +78,8 @@ impl Connector {
         let Some(info) = session.text_of(&["INFO", "server", "replication", "cluster"]).await? else {
             return Ok((session, Vec::new()));
         };
-        let (about, mut others) = read_info(&info);
-        session.about = about;
+        let (server_info, mut others) = read_info(&info);
+        session.about = server_info;
         if session.about.is_clustered
             && let Some(nodes) = session.text_of(&["CLUSTER", "NODES"]).await?
         {
@@ -92,7 +92,7 @@ impl Connector {
         &self.settings.sentinels
     }
 
-    /// The primaries that a Sentinel watches, each with its replicas.
+    /// Returns the primaries that a Sentinel monitors, each with its replicas.
     pub async fn watched_by(&self, sentinel: &Endpoint) -> Result<Vec<Vec<Neighbour>>, Fault> {
         let opened = self.open(sentinel, self.watcher.clone()).await;
         let connection = opened.map_err(|error| answer::admin_refused(&error, "default"))?;
@@ -164,7 +164,7 @@ pub struct Session {
     pub about: ServerInfo,
 }
 
-/// Where a server keeps its users while it is down.
+/// Where a server persists its users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeps {
     InAclFile,
@@ -175,18 +175,18 @@ pub enum Keeps {
 }
 
 impl Session {
-    /// Asks for something, and changes nothing.
-    pub async fn ask<T: FromRedisValue>(&self, words: &[&str]) -> Result<T, Fault> {
-        self.try_ask(words).await.map_err(|error| answer::unsent(&error).within(&self.place))
+    /// Runs a read-only command.
+    pub async fn ask<T: FromRedisValue>(&self, args: &[&str]) -> Result<T, Fault> {
+        self.try_ask(args).await.map_err(|error| answer::unsent(&error).within(&self.place))
     }
 
-    /// The same with the server's own answer where it refuses.
-    pub async fn try_ask<T: FromRedisValue>(&self, words: &[&str]) -> Result<T, RedisError> {
-        command(words).query_async(&mut self.connection.client.clone()).await
+    /// Runs a command and returns the server's error unclassified.
+    pub async fn try_ask<T: FromRedisValue>(&self, args: &[&str]) -> Result<T, RedisError> {
+        command(args).query_async(&mut self.connection.client.clone()).await
     }
 
-    pub async fn send<T: FromRedisValue>(&self, words: &[&str]) -> Result<T, Fault> {
-        self.try_ask(words).await.map_err(|error| answer::sent(&error).within(&self.place))
+    pub async fn send<T: FromRedisValue>(&self, args: &[&str]) -> Result<T, Fault> {
+        self.try_ask(args).await.map_err(|error| answer::sent(&error).within(&self.place))
     }
 
     pub async fn user(&self, name: &str) -> Result<Option<User>, Fault> {
@@ -194,12 +194,12 @@ impl Session {
         Ok(lines.iter().filter_map(|line| User::read(line)).find(|user| user.name == name))
     }
 
-    /// Gives a user rules; one that does not exist is made.
+    /// Applies ACL rules to a user, and creates it if it does not exist.
     pub async fn set(&self, name: &str, rules: &[String]) -> Result<(), Fault> {
-        let mut words = vec!["ACL", "SETUSER", name];
-        words.extend(rules.iter().map(String::as_str));
-        self.send(&words).await.map_err(|mut fault| {
-            // The answer repeats a rule that it refuses.
+        let mut args = vec!["ACL", "SETUSER", name];
+        args.extend(rules.iter().map(String::as_str));
+        self.send(&args).await.map_err(|mut fault| {
+            // The error quotes the rejected rule, which may be a password hash.
             for rule in rules.iter().filter(|rule| rule.starts_with('#')) {
                 fault.message = fault.message.replace(rule.as_str(), "#…");
             }
@@ -207,16 +207,16 @@ impl Session {
         })
     }
 
-    /// The answer to a question; `None` if the administrative user may not ask it.
-    async fn text_of(&self, words: &[&str]) -> Result<Option<String>, Fault> {
-        match self.try_ask(words).await {
+    /// Returns the text that a command replies, or `None` if the admin user may not run it.
+    async fn text_of(&self, args: &[&str]) -> Result<Option<String>, Fault> {
+        match self.try_ask(args).await {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.code() == Some(answer::DENIED) => Ok(None),
             Err(error) => Err(answer::unsent(&error)),
         }
     }
 
-    /// As whom a replica logs in at its primary; `None` if it does not tell.
+    /// Returns the user that a replica logs in as at its primary, or `None` if that cannot be read.
     pub async fn follows_as(&self) -> Result<Option<String>, Fault> {
         match self.try_ask::<Vec<String>>(&["CONFIG", "GET", "masteruser"]).await {
             Ok(fields) => {
@@ -238,13 +238,13 @@ impl Session {
             return Ok(Keeps::InAclFile);
         }
         if self.about.run.is_empty() {
-            // The server gives the reason only now.
+            // `INFO` failed when the session was opened. Run it again to get the server's error.
             self.ask::<String>(&["INFO", "server"]).await?;
         }
         Ok(if self.about.has_config_file { Keeps::InConfigFile } else { Keeps::Nowhere })
     }
 
-    /// Writes the users where they outlive a restart.
+    /// Persists the users so that they survive a restart.
     pub async fn save(&self) -> Result<(), Fault> {
         let saved = match self.keeps().await? {
             Keeps::InAclFile => self.send(&["ACL", "SAVE"]).await,
@@ -256,13 +256,13 @@ impl Session {
             },
         };
         saved.map_err(|fault| {
-            fault.advised("its users would not outlive a restart: give it an `aclfile` that it can write")
+            fault.advised("its users would not survive a restart: give it an `aclfile` that it can write")
         })
     }
 }
 
-fn command(words: &[&str]) -> Cmd {
-    let (name, rest) = words.split_first().expect("a command has a name");
+fn command(args: &[&str]) -> Cmd {
+    let (name, rest) = args.split_first().expect("a command has a name");
     let mut command = cmd(name);
     command.arg(rest);
     command

@@ -49,7 +49,7 @@ pub(super) static DESCRIPTION: Description = Description {
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The servers that are declared. They name the others.
+    /// The declared servers, from which the others are discovered.
     pub network: Network,
     pub sentinels: Vec<Endpoint>,
     pub admin_user: String,
@@ -61,7 +61,7 @@ impl Settings {
         let params = Params::read(given, &DESCRIPTION)?;
         let network = Network::read(params)?;
         let admin_user = params.required("admin_user")?;
-        crate::check_user(admin_user).map_err(|reason| ParamError::invalid("admin_user", reason))?;
+        crate::check_user(admin_user).map_err(|error| ParamError::invalid("admin_user", error))?;
         let sentinels = endpoints("sentinels", params.text("sentinels")?, SENTINEL_PORT)?;
         let manages_second_user = params.flag(MANAGE_SECOND_USER.name)?;
         Ok(Self { network, sentinels, admin_user: admin_user.to_owned(), manages_second_user })

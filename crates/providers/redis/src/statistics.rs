@@ -1,4 +1,4 @@
-//! What Redis tells of a user's work: its refusals. Commands that succeed are counted for all users together.
+//! Reads a user's refused commands from `ACL LOG`. Redis counts successful commands only for all users together.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +11,40 @@ use crate::{answer, permissions, servers::Server};
 
 /// Newest entries of `ACL LOG` to read; by default a server keeps 128.
 const ENTRIES: &str = "1024";
-/// Drivers send these by themselves, to introduce the connection and to learn about the server. None of them touches a key.
+/// Commands that drivers send on their own to set up a connection and inspect the server. None of them touches a key.
 const GREETINGS: &str = "hello ping echo info role readonly config|get command command|docs command|info \
     client|setinfo client|setname client|getname client|id client|info client|maint_notifications \
     cluster|info cluster|nodes cluster|slots cluster|shards cluster|myid";
-/// How the key and the channel begin with which the .NET driver looks for a primary.
+/// Prefix of the key and the channel that the .NET driver uses to find a primary.
 const DRIVER_NAME_PREFIX: &str = "__Booksleeve_";
-/// Longest beginning of a key that is kept.
+/// Maximum length of a key prefix that is reported.
 const PREFIX_BYTES: usize = 32;
 
-/// What one server tells.
+/// The counters of one server.
 struct Counters {
     refused: Vec<(Right, u64)>,
-    /// Of all users.
+    /// Command counts for all users together.
     calls: Vec<(Action, u64)>,
 }
 
 pub async fn used(servers: &[Server], admin: &str, name: &str) -> Usage {
-    let (mut told, mut gaps) = (Vec::new(), Vec::new());
-    for answer in join_all(servers.iter().map(|server| counters(server, admin, name))).await {
-        match answer {
-            Ok(counters) => told.push(counters),
+    let (mut per_server, mut gaps) = (Vec::new(), Vec::new());
+    for result in join_all(servers.iter().map(|server| counters(server, admin, name))).await {
+        match result {
+            Ok(counters) => per_server.push(counters),
             Err(fault) => gaps.push(fault.message),
         }
     }
-    if told.is_empty() {
+    if per_server.is_empty() {
         return Usage::unmeasured(gaps.join("; "));
     }
     let [reads, writes] = [Action::Read, Action::Write].map(|action| {
-        let calls = told.iter().flat_map(|it| &it.calls).filter(|(of, _)| *of == action);
+        let calls = per_server.iter().flat_map(|it| &it.calls).filter(|(of, _)| *of == action);
         calls.fold(0_u64, |sum, (_, count)| sum.saturating_add(*count))
     });
     let shared = format!(
         "Redis keeps only the latest refusals by user; it counts commands by server, for all users together (reads: {reads}, \
-         writes: {writes}), and only a proxy that logs them would tell whose they are"
+         writes: {writes}), and only a proxy that logs them could attribute them to users"
     );
     gaps.insert(0, shared);
     Usage {
@@ -52,7 +52,7 @@ pub async fn used(servers: &[Server], admin: &str, name: &str) -> Usage {
         source: "ACL LOG".to_owned(),
         gap: gaps.join("; "),
         used: Vec::new(),
-        refused: counted(told.into_iter().flat_map(|it| it.refused)),
+        refused: counted(per_server.into_iter().flat_map(|it| it.refused)),
     }
 }
 
@@ -62,7 +62,7 @@ async fn counters(server: &Server, admin: &str, name: &str) -> Result<Counters, 
         Err(error) if error.code() == Some(answer::DENIED) => {
             let place = &session.place;
             return Err(Fault::rejected(format!(
-                "{place} hides its refusals; run: ACL SETUSER {admin} +acl|log"
+                "the ACL log of {place} is not readable; run: ACL SETUSER {admin} +acl|log"
             )));
         }
         entries => entries.map_err(|error| answer::unsent(&error).within(&session.place))?,
@@ -74,7 +74,7 @@ async fn counters(server: &Server, admin: &str, name: &str) -> Result<Counters, 
     })
 }
 
-/// Wrong passwords are left out: Revolve tries them itself.
+/// Parses a log entry of the user `name`. Skips wrong passwords, because Revolve tries them itself.
 fn refusal(entry: &BTreeMap<String, Value>, name: &str) -> Option<(Right, u64)> {
     // A key may hold any bytes.
     let text = |field: &str| {
@@ -92,7 +92,7 @@ fn refusal(entry: &BTreeMap<String, Value>, name: &str) -> Option<(Right, u64)> 
     Some((Right::new(Action::Other, object), from_redis_value_ref(entry.get("count")?).ok()?))
 }
 
-/// The first part of a name. The rest is often data, such as the token in `session:…`.
+/// Reduces a key to its prefix, because the rest is often data, such as the token in `session:…`.
 fn family(key: &str) -> String {
     let is_word = |text: &str| {
         text.len() <= PREFIX_BYTES && text.chars().all(|c| c.is_ascii_alphabetic() || "_-".contains(c))

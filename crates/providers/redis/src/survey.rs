@@ -8,7 +8,7 @@ use provider_sdk::{Fault, Rights, provider::from_all_that_answer};
 
 use crate::{clients, permissions, servers::Server, user::User};
 
-/// Without those of replicas and Sentinels.
+/// Lists client sessions, without those of replicas and Sentinels.
 pub async fn sessions(servers: &[Server]) -> Result<Vec<Session>, Fault> {
     let hidden = || Fault::rejected("the administrative user lacks `+client|list`");
     let lists = join_all(
@@ -26,7 +26,7 @@ pub async fn granted(servers: &[Server], name: &str) -> Result<BTreeSet<Right>, 
     Ok(from_all_that_answer(users.await)?.iter().flat_map(|user| permissions::rights(&user.rules)).collect())
 }
 
-/// Each server has users of its own: a right at one of them counts.
+/// Each server has its own users, so a right at any server counts.
 pub async fn rights(servers: &[Server], names: &BTreeSet<String>) -> Result<Rights, Fault> {
     let lists = join_all(
         servers.iter().map(|server| async { server.session()?.ask::<Vec<String>>(&["ACL", "LIST"]).await }),
@@ -34,19 +34,19 @@ pub async fn rights(servers: &[Server], names: &BTreeSet<String>) -> Result<Righ
     let lines = from_all_that_answer(lists.await)?;
     let mut rights = Rights::new();
     for user in lines.iter().filter_map(|line| User::read(line)).filter(|user| names.contains(&user.name)) {
-        // What `+@all` gives depends on the rules that take from it.
-        let mut but: Vec<&str> = user
+        // What `+@all` grants depends on the rules that subtract from it.
+        let mut exclusions: Vec<&str> = user
             .rules
             .iter()
             .map(String::as_str)
             .filter(|it| it.starts_with('-') && *it != "-@all")
             .collect();
         // Redis 7.0 lists them in another order after each start.
-        but.sort_unstable();
-        let giving = user.rules.iter().filter(|rule| rule.starts_with(['+', '~', '%', '&', '(']));
-        let held = giving.map(|rule| {
+        exclusions.sort_unstable();
+        let granting = user.rules.iter().filter(|rule| rule.starts_with(['+', '~', '%', '&', '(']));
+        let held = granting.map(|rule| {
             if rule.starts_with("+@") {
-                [&[rule.as_str()], &but[..]].concat().join(" ")
+                [&[rule.as_str()], &exclusions[..]].concat().join(" ")
             } else {
                 rule.clone()
             }

@@ -1,4 +1,5 @@
-//! Users as the server lists them, and what changes them. A server knows passwords by their SHA-256 alone, and takes them so.
+//! Parses ACL users and builds the rules that change their passwords. A server stores only the SHA-256 of a password,
+//! and accepts that hash in a rule.
 
 use sha2::{Digest as _, Sha256};
 
@@ -9,7 +10,7 @@ pub struct User {
     pub is_on: bool,
     /// Whether it accepts any password.
     pub takes_any: bool,
-    /// Of its passwords, the newest last.
+    /// Password hashes, newest last.
     pub hashes: Vec<String>,
     pub rules: Vec<String>,
 }
@@ -43,21 +44,22 @@ impl User {
         having(kept.into_iter().chain([new]))
     }
 
-    /// The rules that take `old` away and leave `survivor`; `None` if that is so already. Passwords are listed as they came:
-    /// when an overlap ends, nothing stays that is older than the survivor. A newer one that is taken back goes alone.
+    /// The rules that remove `old` and keep `survivor`, or none if that is already the case. Passwords are listed in
+    /// the order they were added. When an overlap ends, all that are older than the survivor are removed. When a newer
+    /// one is rolled back, only that one is removed.
     pub fn removing(&self, old: &str, survivor: &str) -> Vec<String> {
         let position = |hash: &str| self.hashes.iter().position(|it| it == hash);
-        let ended = match (position(old), position(survivor)) {
+        let first_kept = match (position(old), position(survivor)) {
             (Some(old), Some(survivor)) if old < survivor => survivor,
             (Some(_), None) => self.hashes.len(),
             (Some(_) | None, _) => 0,
         };
-        let mut left: Vec<&str> =
-            self.hashes[ended..].iter().map(String::as_str).filter(|hash| *hash != old).collect();
-        if !left.contains(&survivor) {
-            left.push(survivor);
+        let mut remaining: Vec<&str> =
+            self.hashes[first_kept..].iter().map(String::as_str).filter(|hash| *hash != old).collect();
+        if !remaining.contains(&survivor) {
+            remaining.push(survivor);
         }
-        if self.is_on && left == self.hashes { Vec::new() } else { having(left) }
+        if self.is_on && remaining == self.hashes { Vec::new() } else { having(remaining) }
     }
 
     /// Whether it accepts this password.
@@ -72,7 +74,7 @@ fn having<'a>(hashes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     ["resetpass".to_owned()].into_iter().chain(hashes).chain(["on".to_owned()]).collect()
 }
 
-/// What the server stores of a password.
+/// Hashes a password as the server stores it.
 pub fn hash(password: &str) -> String {
     hex::encode(Sha256::digest(password.as_bytes()))
 }
@@ -121,14 +123,22 @@ mod tests {
         let two = user(&["1", "2"]);
         assert_eq!(two.adding("3", Some("1")), ["resetpass", "#1", "#2", "#3", "on"]);
         assert_eq!(two.adding("2", Some("1")), ["resetpass", "#1", "#2", "on"], "repeated");
-        assert_eq!(two.adding("3", Some("0")), ["resetpass", "#1", "#2", "#0", "#3", "on"], "lost here");
+        assert_eq!(
+            two.adding("3", Some("0")),
+            ["resetpass", "#1", "#2", "#0", "#3", "on"],
+            "the current password is missing here"
+        );
         assert_eq!(User { is_on: false, ..two.clone() }.adding("3", None), ["resetpass", "#3", "on"]);
 
         let three = user(&["1", "2", "3"]);
         assert_eq!(three.removing("1", "3"), ["resetpass", "#3", "on"], "the overlap is over");
-        assert_eq!(three.removing("3", "1"), ["resetpass", "#1", "#2", "on"], "taken back");
-        assert_eq!(three.removing("1", "2"), ["resetpass", "#2", "#3", "on"], "the next one is on its way");
-        assert_eq!(three.removing("1", "4"), ["resetpass", "#4", "on"], "the server was away");
+        assert_eq!(three.removing("3", "1"), ["resetpass", "#1", "#2", "on"], "rolled back");
+        assert_eq!(
+            three.removing("1", "2"),
+            ["resetpass", "#2", "#3", "on"],
+            "the next password is already installed"
+        );
+        assert_eq!(three.removing("1", "4"), ["resetpass", "#4", "on"], "the server was down");
         assert!(three.removing("0", "2").is_empty());
     }
 
