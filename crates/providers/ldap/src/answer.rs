@@ -23,9 +23,9 @@ const UNAVAILABLE: u32 = 52;
 const OTHER: u32 = 80;
 pub const ENTRY_EXISTS: u32 = 68;
 
-/// The control by which a server says what its password policy has to do with an answer.
+/// The control with which a server reports how its password policy affected a response.
 pub const PASSWORD_POLICY: &str = "1.3.6.1.4.1.42.2.27.8.5.1";
-/// What it says (draft-behera-ldap-password-policy, section 6.2).
+/// The control's error codes (draft-behera-ldap-password-policy, section 6.2).
 const EXPIRED: u8 = 0;
 const LOCKED: u8 = 1;
 const CHANGE_AFTER_RESET: u8 = 2;
@@ -33,19 +33,19 @@ const CHANGE_AFTER_RESET: u8 = 2;
 const PASSWORD_EXPIRED: &str = "2.16.840.1.113730.3.4.4";
 const MUST_CHANGE: &str = "the directory demands a password change before it allows anything else";
 
-/// Whether the password is right, but only lets its entry change it.
+/// Whether the password is correct, but must be changed before the entry can do anything else.
 pub fn must_change(probe: &Probe) -> bool {
-    matches!(probe, Probe::Admitted(why) if why == MUST_CHANGE)
+    matches!(probe, Probe::Admitted(reason) if reason == MUST_CHANGE)
 }
 
-/// What the answer to a bind tells of the password.
+/// Classifies a bind result by what it proves about the password.
 pub fn bound(result: &LdapResult) -> Probe {
-    let why = words(result);
+    let reason = words(result);
     match policy_error(result) {
-        // Both come after the right password alone.
+        // The server reports these two only for a correct password.
         Some(EXPIRED) => return Probe::Admitted("it has expired".into()),
         Some(CHANGE_AFTER_RESET) => return Probe::Admitted(MUST_CHANGE.into()),
-        Some(LOCKED) => return Probe::Unknown(Fault::retryable(format!("the account is locked: {why}"))),
+        Some(LOCKED) => return Probe::Unknown(Fault::retryable(format!("the account is locked: {reason}"))),
         Some(_) | None if result.rc == SUCCESS => {
             let is_marked = result.ctrls.iter().any(|control| control.1.ctype == PASSWORD_EXPIRED);
             return if is_marked { Probe::Admitted(MUST_CHANGE.into()) } else { Probe::Live };
@@ -53,14 +53,14 @@ pub fn bound(result: &LdapResult) -> Probe {
         Some(_) | None => {}
     }
     if result.rc != INVALID_CREDENTIALS {
-        return Probe::Unknown(fault(result).advised("the password was not looked at"));
+        return Probe::Unknown(fault(result).advised("the password was not checked"));
     }
-    // Active Directory gives a Windows error: some come only after the right password, and one before any.
+    // Active Directory adds a Windows error code. Some imply a correct password, and 775 precedes the password check.
     match windows_error(&result.text) {
-        Some("530" | "531" | "532") => Probe::Admitted(why),
+        Some("530" | "531" | "532") => Probe::Admitted(reason),
         Some("773") => Probe::Admitted(MUST_CHANGE.into()),
-        Some("775") => Probe::Unknown(Fault::retryable(format!("the account is locked: {why}"))),
-        Some(_) | None => Probe::Refused(why),
+        Some("775") => Probe::Unknown(Fault::retryable(format!("the account is locked: {reason}"))),
+        Some(_) | None => Probe::Refused(reason),
     }
 }
 
@@ -77,7 +77,7 @@ fn windows_error(text: &str) -> Option<&str> {
     rest.split([',', ' ']).next()
 }
 
-/// Why the administrative entry has no session.
+/// Classifies a failed admin bind.
 pub fn admin_refused(result: &LdapResult, dn: &str) -> Fault {
     match result.rc {
         INVALID_CREDENTIALS => {
@@ -88,18 +88,18 @@ pub fn admin_refused(result: &LdapResult, dn: &str) -> Fault {
 }
 
 pub fn fault(result: &LdapResult) -> Fault {
-    let why = words(result);
+    let reason = words(result);
     match result.rc {
-        INSUFFICIENT_ACCESS => Fault::rejected(format!("{why} (a right is missing)")),
-        STRONGER_AUTH | CONFIDENTIALITY => Fault::rejected(format!("{why} (declare `tls: verify-full`)")),
-        // A replica: after a failover the name may lead to the primary.
-        REFERRAL => Fault::retryable(format!("the server takes no changes and names another: {why}")),
-        TIME_LIMIT | ADMIN_LIMIT | BUSY | UNAVAILABLE | OTHER => Fault::retryable(why),
-        _ => Fault::rejected(why),
+        INSUFFICIENT_ACCESS => Fault::rejected(format!("{reason} (a right is missing)")),
+        STRONGER_AUTH | CONFIDENTIALITY => Fault::rejected(format!("{reason} (declare `tls: verify-full`)")),
+        // A replica. After a failover, the host name may resolve to the primary.
+        REFERRAL => Fault::retryable(format!("the server is read-only and refers to another: {reason}")),
+        TIME_LIMIT | ADMIN_LIMIT | BUSY | UNAVAILABLE | OTHER => Fault::retryable(reason),
+        _ => Fault::rejected(reason),
     }
 }
 
-/// Why there is no connection. Nothing was asked yet.
+/// Classifies a failure to connect, before any change was sent.
 pub fn not_connected(error: &LdapError) -> Fault {
     if is_untrusted(error) {
         return with_certificate_advice(Fault::permanent(format!("TLS: {error}")));
@@ -108,12 +108,12 @@ pub fn not_connected(error: &LdapError) -> Fault {
         return fault(result);
     }
     if let LdapError::Timeout { .. } = error {
-        return Fault::unreachable("no answer in time");
+        return Fault::unreachable("timed out waiting for a response");
     }
     Fault::unreachable(error.to_string())
 }
 
-/// Whether TLS itself, and not the network under it, ended the handshake.
+/// Whether the handshake failed in TLS rather than in the network.
 fn is_untrusted(error: &LdapError) -> bool {
     if let LdapError::Io { source } = error {
         return source.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_password_that_was_looked_at_proves_anything() {
+    fn only_a_password_that_was_checked_proves_anything() {
         let windows = |code: &str| {
             let text = format!("80090308: LdapErr: DSID-0C090447, comment: error, data {code}, v3839\0");
             bound(&result(49, &text))
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_pass_is_told_from_what_has_to_be_mended() {
+    fn transient_failures_are_distinguished_from_rejections() {
         for (code, class) in [
             (10, FailureClass::Retryable),
             (51, FailureClass::Retryable),

@@ -19,7 +19,7 @@ const DISABLED: u32 = 0x2;
 const NORMAL_ACCOUNT: u32 = 0x200;
 const TRIES_WITHIN_A_SECOND: u32 = 6;
 
-/// Gives an entry a password: the only one, or one more.
+/// Sets an entry's password. If `is_added`, its other passwords are kept.
 pub async fn install(
     session: &mut Session,
     directory: Directory,
@@ -49,12 +49,12 @@ pub async fn install(
             let advice = complexity_advice(session, dn, secret).await?;
             Err(session.refused(&result).advised(advice))
         }
-        CONSTRAINT_VIOLATION if !session.is_private => Err(session
-            .refused(&result)
-            .advised("where hashes are refused passwords are sent over TLS: declare `tls: verify-full`")),
-        CONSTRAINT_VIOLATION if is_added => Err(session
-            .refused(&result)
-            .advised("where hashes are refused an entry has one password: use `alternating-users`")),
+        CONSTRAINT_VIOLATION if !session.is_private => Err(session.refused(&result).advised(
+            "if the server rejects hashes, passwords must be sent over TLS: declare `tls: verify-full`",
+        )),
+        CONSTRAINT_VIOLATION if is_added => Err(session.refused(&result).advised(
+            "if the server rejects hashes, an entry can have only one password: use `alternating-users`",
+        )),
         _ => Err(session.refused(&result)),
     }
 }
@@ -72,8 +72,8 @@ async fn complexity_advice(session: &mut Session, dn: &str, secret: &str) -> Res
     })
 }
 
-/// Takes the old password from an entry that goes on with a new one. `None` if the entry does not have it as Revolve stores
-/// it.
+/// Removes the old password from an entry that keeps a new one. Returns `None` if the entry does not have it in the
+/// form that Revolve stores.
 pub async fn retire_value(
     session: &mut Session,
     directory: Directory,
@@ -87,68 +87,70 @@ pub async fn retire_value(
     let old = if is_clear { text(old) } else { password::hashed(old) };
     let result = change(session, dn, vec![Mod::Delete(text("userPassword"), one(old))]).await?;
     match result.rc {
-        SUCCESS => Ok(Some(format!("`{dn}` has one password less"))),
+        SUCCESS => Ok(Some(format!("`{dn}` no longer has the old password"))),
         NO_SUCH_OBJECT => Ok(Some(format!("there is no entry `{dn}`"))),
-        // A server that hashes by itself compares the password with each value, no matter who stored it.
-        NO_SUCH_ATTRIBUTE if is_clear => Ok(Some(format!("`{dn}` has this password no more"))),
+        // A server that hashes passwords itself compares the password with every value, whoever stored it.
+        NO_SUCH_ATTRIBUTE if is_clear => Ok(Some(format!("`{dn}` no longer has this password"))),
         NO_SUCH_ATTRIBUTE => Ok(None),
         _ => Err(session.refused(&result)),
     }
 }
 
-/// Whether an entry has nothing but the new password, as far as can be read.
+/// Whether the entry's passwords are readable and all match `new`.
 pub async fn has_alone(session: &mut Session, dn: &str, new: &str) -> Result<bool, Fault> {
     let stored = stored(session, dn).await?;
     Ok(!stored.is_empty() && stored.iter().all(|value| password::is_value_of(value, new) == Some(true)))
 }
 
-/// Ends an old password that somebody else stored, and that still logs in: the value that is its own, or else all whose scheme is not
-/// known here. Where the values may not be read, the new one stays alone.
+/// Removes an old password that still works and was not stored by Revolve. Deletes the value that matches it, or else
+/// all values with an unknown scheme. If the values are not readable, replaces them with the new password.
 pub async fn retire_foreign(session: &mut Session, dn: &str, [old, new]: [&str; 2]) -> Result<String, Fault> {
     let stored = stored(session, dn).await?;
-    let are = |secret: &str, known: Option<bool>| -> HashSet<Vec<u8>> {
-        let found = stored.iter().filter(|value| password::is_value_of(value, secret) == known);
+    let values_where = |secret: &str, is_match: Option<bool>| -> HashSet<Vec<u8>> {
+        let found = stored.iter().filter(|value| password::is_value_of(value, secret) == is_match);
         found.map(|value| text(value)).collect()
     };
-    let own = are(old, Some(true));
-    let ended = if own.is_empty() { are(old, None) } else { own };
-    let is_safe = !are(new, Some(true)).is_subset(&ended);
-    let (changes, said) = match ended.len() {
-        1 if is_safe => (Mod::Delete(text("userPassword"), ended), "has one password less".to_owned()),
+    let matching = values_where(old, Some(true));
+    let to_delete = if matching.is_empty() { values_where(old, None) } else { matching };
+    let is_safe = !values_where(new, Some(true)).is_subset(&to_delete);
+    let (changes, note) = match to_delete.len() {
+        1 if is_safe => {
+            (Mod::Delete(text("userPassword"), to_delete), "no longer has the old password".to_owned())
+        }
         many if many > 0 && is_safe => (
-            Mod::Delete(text("userPassword"), ended),
-            format!("has {many} passwords less, which could not be told apart"),
+            Mod::Delete(text("userPassword"), to_delete),
+            format!("had {many} passwords removed, because they could not be told apart"),
         ),
-        _ => (replaced("userPassword", password::hashed(new)), "has its newer password alone".to_owned()),
+        _ => (replaced("userPassword", password::hashed(new)), "has only its newer password".to_owned()),
     };
     let result = change(session, dn, vec![changes]).await?;
     passed(session, &result, &[NO_SUCH_ATTRIBUTE, NO_SUCH_OBJECT])?;
-    Ok(format!("`{dn}` {said}"))
+    Ok(format!("`{dn}` {note}"))
 }
 
-/// The values of `userPassword`; `None` if they may not be read.
+/// Returns the values of `userPassword`. Empty if they may not be read.
 pub async fn stored(session: &mut Session, dn: &str) -> Result<Vec<String>, Fault> {
     let entry = session.entry(dn, "(objectClass=*)", &["userPassword"]).await?;
     Ok(entry.map(|entry| values(&entry, "userPassword").to_vec()).unwrap_or_default())
 }
 
-/// Active Directory accepts the previous password for another hour (`OldPasswordAllowedPeriod`). Setting a random one and
-/// then the new one again pushes it out.
+/// Active Directory accepts the previous password for another hour (`OldPasswordAllowedPeriod`). Setting a random one
+/// and then the new one again pushes it out.
 async fn forget_previous(session: &mut Session, dn: &str, new: &str) -> Result<String, Fault> {
     for secret in [nobodys().expose(), new] {
         let result = session.modify(dn, vec![replaced("unicodePwd", password::quoted(secret))]).await?;
         passed(session, &result, &[NO_SUCH_OBJECT])?;
     }
-    Ok(format!("`{dn}` has its newer password alone"))
+    Ok(format!("`{dn}` has only its newer password"))
 }
 
 /// Leaves an entry without any password that works.
 pub async fn retire(session: &mut Session, directory: Directory, dn: &str) -> Result<String, Fault> {
-    let nobodys = nobodys();
+    let random = nobodys();
     let result = match directory {
-        Directory::OpenLdap => replace(session, dn, password::unusable(), nobodys.expose()).await?,
+        Directory::OpenLdap => replace(session, dn, password::unusable(), random.expose()).await?,
         Directory::ActiveDirectory => {
-            let mut changes = vec![replaced("unicodePwd", password::quoted(nobodys.expose()))];
+            let mut changes = vec![replaced("unicodePwd", password::quoted(random.expose()))];
             changes.extend(enabled(session, dn, false).await?);
             let result = session.modify(dn, changes).await?;
             unlock(session, dn).await?;
@@ -162,12 +164,12 @@ pub async fn retire(session: &mut Session, directory: Directory, dn: &str) -> Re
     }
 }
 
-/// A password that nobody knows.
 fn nobodys() -> Password {
     Password::generate(&SecretPolicy::default())
 }
 
-/// Replaces all passwords of an entry by one, given as its hash and itself: some policies refuse hashes.
+/// Replaces all passwords of an entry with one. Takes both its hash and its plaintext, because some policies reject
+/// hashes.
 async fn replace(session: &mut Session, dn: &str, hash: Vec<u8>, secret: &str) -> Result<LdapResult, Fault> {
     if session.takes_clear().await? {
         return change(session, dn, vec![replaced("userPassword", text(secret))]).await;
@@ -179,7 +181,7 @@ async fn replace(session: &mut Session, dn: &str, hash: Vec<u8>, secret: &str) -
     until_noted(session, dn, Change::Password(secret)).await
 }
 
-/// Changes passwords. One that is too young to be changed may be changed once its entry is marked for it.
+/// Changes passwords. If the current one is too young to change, sets `pwdReset`, which lifts that limit, and retries.
 async fn change(session: &mut Session, dn: &str, changes: Vec<Mod<Vec<u8>>>) -> Result<LdapResult, Fault> {
     let result = until_noted(session, dn, Change::Entry(&changes)).await?;
     if result.rc != CONSTRAINT_VIOLATION || !result.text.contains("too young") {
@@ -197,7 +199,7 @@ enum Change<'a> {
     Password(&'a str),
 }
 
-/// OpenLDAP notes each former password with the second of its end, and refuses two within one.
+/// OpenLDAP timestamps its password history to the second and rejects two changes within one, so this retries briefly.
 async fn until_noted(session: &mut Session, dn: &str, change: Change<'_>) -> Result<LdapResult, Fault> {
     let mut tries = 0;
     loop {
@@ -214,7 +216,7 @@ async fn until_noted(session: &mut Session, dn: &str, change: Change<'_>) -> Res
     }
 }
 
-/// Takes back the lock that Active Directory has set after wrong passwords: a new password leaves it.
+/// Clears the lockout that Active Directory sets after wrong passwords. Setting a new password does not clear it.
 async fn unlock(session: &mut Session, dn: &str) -> Result<(), Fault> {
     let locked = session.entry(dn, "(lockoutTime>=1)", &["lockoutTime"]).await?;
     if locked.is_none() {
@@ -224,7 +226,7 @@ async fn unlock(session: &mut Session, dn: &str) -> Result<(), Fault> {
     passed(session, &result, &[NO_SUCH_OBJECT])
 }
 
-/// Makes a temporary entry, if it is not there. It gets its password afterwards, as any other entry.
+/// Creates a temporary entry if it does not exist. Its password is set afterwards, as for any other entry.
 pub async fn add_temporary(
     session: &mut Session,
     directory: Directory,
@@ -251,13 +253,13 @@ pub async fn join(
     let result = session.modify(&group.dn, vec![member]).await?;
     passed(session, &result, &[VALUE_EXISTS, ENTRY_EXISTS])?;
     let end = match directory {
-        Directory::OpenLdap => "until Revolve ends it".to_owned(),
+        Directory::OpenLdap => "until Revolve removes it".to_owned(),
         Directory::ActiveDirectory => format!("until {}", temporary.valid_until),
     };
     Ok(format!("`{dn}` is a member of `{}` {end}", group.dn))
 }
 
-/// Removes a temporary entry, and its membership before it where the directory does not look after that.
+/// Deletes a temporary entry. Removes its group membership first, unless the directory does that itself.
 pub async fn remove(session: &mut Session, dn: &str, group: Option<&Group>) -> Result<String, Fault> {
     if let Some(group) = group.filter(|group| !group.is_kept_by_server) {
         let member = Mod::Delete(text(group.attribute), one(text(dn)));
@@ -269,19 +271,19 @@ pub async fn remove(session: &mut Session, dn: &str, group: Option<&Group>) -> R
     Ok(format!("`{dn}` is removed"))
 }
 
-fn passed(session: &Session, result: &LdapResult, harmless: &[u32]) -> Result<(), Fault> {
+fn passed(session: &Session, result: &LdapResult, ignored_codes: &[u32]) -> Result<(), Fault> {
     match result.rc {
         SUCCESS => Ok(()),
-        code if harmless.contains(&code) => Ok(()),
+        code if ignored_codes.contains(&code) => Ok(()),
         _ => Err(session.refused(result)),
     }
 }
 
 /// The change that enables or disables an Active Directory account, if one is needed.
-async fn enabled(session: &mut Session, dn: &str, wanted: bool) -> Result<Option<Mod<Vec<u8>>>, Fault> {
+async fn enabled(session: &mut Session, dn: &str, enable: bool) -> Result<Option<Mod<Vec<u8>>>, Fault> {
     let entry = session.entry(dn, "(objectClass=*)", &["userAccountControl"]).await?;
     let flags = entry.and_then(|it| it.attrs.get("userAccountControl")?.first()?.parse::<u32>().ok());
-    let Some(flags) = flags.filter(|flags| (flags & DISABLED == 0) != wanted) else { return Ok(None) };
+    let Some(flags) = flags.filter(|flags| (flags & DISABLED == 0) != enable) else { return Ok(None) };
     Ok(Some(replaced("userAccountControl", text(&(flags ^ DISABLED).to_string()))))
 }
 
@@ -295,7 +297,7 @@ fn person(login: &Login) -> Attributes {
     ]
 }
 
-/// The name is too long for `sAMAccountName`: a person logs in with the name and its domain.
+/// The name is too long for `sAMAccountName`, so the user logs in as `name@domain`.
 fn user(dn: &str, login: &Login, valid_until: Time) -> Attributes {
     let name = &login.principal;
     vec![

@@ -7,12 +7,12 @@ use provider_sdk::Fault;
 
 use crate::{session::Session, settings::Directory};
 
-/// A group, and where it names its members.
+/// A group, and the attribute that lists its members.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
     pub dn: String,
     pub attribute: &'static str,
-    /// Whether the server takes an entry out of its groups when it is removed.
+    /// Whether the server removes a deleted entry from its groups.
     pub is_kept_by_server: bool,
 }
 
@@ -39,7 +39,7 @@ pub async fn has_member(session: &mut Session, group: &Group, dn: &str) -> Resul
     session.entry(&group.dn, &naming(dn), &["objectClass"]).await.map(|entry| entry.is_some())
 }
 
-/// The groups that name an entry as their member, in the whole directory.
+/// Searches the whole directory for the groups that list an entry as a member.
 pub async fn of(session: &mut Session, directory: Directory, dn: &str) -> Result<BTreeSet<Group>, Fault> {
     let root = session.entry("", "(objectClass=*)", &["defaultNamingContext", "namingContexts"]).await?;
     let attributes = root.map(|root| root.attrs).unwrap_or_default();

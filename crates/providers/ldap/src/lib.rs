@@ -1,7 +1,8 @@
-//! OpenLDAP, 389 Directory Server and Active Directory. A login is proven by binding with it at each server. OpenLDAP is given hashes
-//! computed here, several for one entry where the strategy is `overlapping`; the others take passwords themselves, over TLS.
+//! The provider for OpenLDAP, 389 Directory Server and Active Directory. A login is verified by binding with it at each
+//! server. OpenLDAP receives hashes that are computed here, several per entry if the strategy is `overlapping`. The
+//! other directories receive plaintext passwords over TLS.
 //!
-//! What the administrative entry needs is in docs/guides/ldap.md; [`Provider::preflight`] names what is missing.
+//! docs/guides/ldap.md lists the rights that the admin entry needs; [`Provider::preflight`] reports missing ones.
 
 mod answer;
 mod entries;
@@ -20,7 +21,7 @@ use model::resource::{credential::Strategy, target::Target};
 use provider_sdk::{
     Address, Capabilities, Fault, Login, Material, NodeSettings, Origin, Provider,
     params::{Description, ParamError},
-    target::{TargetKind, refused},
+    target::{AccountNameError, StrategyError, TargetKind, refused},
 };
 use server::Server;
 use session::Connector;
@@ -37,8 +38,11 @@ impl TargetKind for Ldap {
         Settings::parse(target).map(drop)
     }
 
-    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), String> {
-        supports(&Settings::parse(target).map_err(|error| error.to_string())?, strategy)
+    fn supports(&self, target: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
+        let settings = Settings::parse(target).map_err(|error| {
+            AccountNameError::invalid(strategy.successor_of(None), "an account of this target", error)
+        })?;
+        supports(&settings, strategy)
     }
 
     fn capabilities(&self, target: &Target) -> Capabilities {
@@ -68,17 +72,16 @@ impl TargetKind for Ldap {
     }
 }
 
-fn supports(settings: &Settings, strategy: &Strategy) -> Result<(), String> {
+fn supports(settings: &Settings, strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::Overlapping { .. } = strategy
         && settings.directory == Directory::ActiveDirectory
     {
-        let message = "an account of Active Directory has one password: use single-user, or alternating-users for an overlap";
-        return Err(message.into());
+        return Err(StrategyError::OnePassword { account: "an account of Active Directory" });
     }
     let entries = strategy.usernames().into_iter().map(|name| settings.entry(name));
     match &entries.collect::<Result<Vec<_>, _>>()?[..] {
         [first, second] if names::is_same(first, second) => {
-            Err(format!("alternating-users needs two entries, not `{first}` twice"))
+            Err(StrategyError::SameUserTwice { noun: "entries", name: first.clone() })
         }
         _ => Ok(()),
     }

@@ -1,5 +1,5 @@
-//! The mark by which a directory demands a new password after an administrator has set one. A marked entry can bind, and do
-//! nothing but change its password.
+//! Handles the mark with which a directory demands a password change after an administrator has set one. A marked entry
+//! can bind, but can do nothing except change its password.
 
 use std::collections::HashSet;
 
@@ -65,8 +65,8 @@ pub async fn clear(session: &mut Session, directory: Directory, dn: &str) -> Res
     Err(session.refused(&result).advised(&advice))
 }
 
-/// Whether the administrative entry may write OpenLDAP's mark. The server checks the right before it looks for the value,
-/// and `FALSE` means the same as no value.
+/// Whether the administrative entry may write OpenLDAP's mark. The server checks the right before it looks for the
+/// value, and `FALSE` means the same as no value.
 pub async fn may_clear_pwd_reset(session: &mut Session, dn: &str) -> Result<bool, Fault> {
     let change = Mod::Delete(PWD_RESET.to_vec(), HashSet::from([b"FALSE".to_vec()]));
     Ok(session.modify(dn, vec![change]).await?.rc != INSUFFICIENT_ACCESS)

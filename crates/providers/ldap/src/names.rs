@@ -1,8 +1,14 @@
-//! Distinguished names (RFC 4514), as far as entries are distinguished and made by them.
+//! Validates, compares and builds distinguished names (RFC 4514).
 
 use ldap3::dn_escape;
 
-pub fn check(text: &str) -> Result<(), String> {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{text}` is not a DN such as `uid=app,ou=people,dc=example,dc=com`")]
+pub struct InvalidDnError {
+    text: String,
+}
+
+pub fn check(text: &str) -> Result<(), InvalidDnError> {
     let is_attribute = |c: char| c.is_ascii_alphanumeric() || "-.".contains(c);
     let is_named = |part: &str| {
         part.split_once('=').is_some_and(|(attribute, value)| {
@@ -14,7 +20,7 @@ pub fn check(text: &str) -> Result<(), String> {
     while let Some(dn) = rest {
         let end = comma(dn).unwrap_or(dn.len());
         if !is_named(&dn[..end]) || dn[..end].contains(['"', '\0']) {
-            return Err(format!("`{text}` is not a DN such as `uid=app,ou=people,dc=example,dc=com`"));
+            return Err(InvalidDnError { text: text.to_owned() });
         }
         rest = parent(dn);
     }
@@ -29,7 +35,7 @@ pub fn below(attribute: &str, name: &str, parent: &str) -> String {
     format!("{attribute}={},{parent}", dn_escape(name))
 }
 
-/// Whether two texts name the same entry, whatever their case and spaces.
+/// Whether two DNs name the same entry, ignoring case and spaces.
 pub fn is_same(one: &str, other: &str) -> bool {
     let parts = |dn: &str| {
         let mut parts = Vec::new();
@@ -57,7 +63,7 @@ pub fn domain(dn: &str) -> String {
     labels.into_iter().map(|(_, label)| label.trim()).collect::<Vec<_>>().join(".")
 }
 
-/// Where the first part ends.
+/// Returns the position of the first unescaped comma.
 fn comma(dn: &str) -> Option<usize> {
     let mut is_escaped = false;
     dn.char_indices().find_map(|(at, c)| {
@@ -72,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_taken_apart_where_it_has_a_comma_of_its_own() {
+    fn a_dn_is_split_at_unescaped_commas() {
         let dn = r"cn=Doe\, Jane, ou=people,dc=example";
         assert_eq!((check(dn), parent(dn)), (Ok(()), Some("ou=people,dc=example")));
         assert_eq!(parent("dc=example"), None);
@@ -83,13 +89,13 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_known_by_its_name_in_any_spelling() {
+    fn dns_are_compared_ignoring_case_and_spaces() {
         assert!(is_same("uid=app,ou=people,dc=example", "UID=App, OU=People , dc = example"));
         assert!(!is_same("uid=app,ou=people,dc=example", "uid=app,dc=example"));
     }
 
     #[test]
-    fn a_name_cannot_leave_its_place() {
+    fn a_name_cannot_escape_its_parent() {
         let dn = below("uid", "a,ou=admins", "ou=people,dc=example");
         assert_eq!((check(&dn), parent(&dn)), (Ok(()), Some("ou=people,dc=example")));
     }

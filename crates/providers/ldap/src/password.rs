@@ -1,4 +1,4 @@
-//! Passwords as directories keep them.
+//! Encodes and compares passwords and timestamps in the formats that directories store.
 
 use std::time::UNIX_EPOCH;
 
@@ -13,12 +13,12 @@ const SALT_BYTES: usize = 8;
 /// From 1601 to 1970, in milliseconds.
 const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
 
-/// Steps of time in Active Directory.
+/// Active Directory counts time in ticks of 100 ns.
 pub const WINDOWS_TICKS_PER_MS: u64 = 10_000;
 
-/// A value of `userPassword` that every OpenLDAP understands: passwords are drawn at random and long, so that a faster or slower hash
-/// makes no difference to guessing. The salt follows from the password: the same one is never added twice, and can be removed alone
-/// without reading what else is there.
+/// Returns a `userPassword` value that every OpenLDAP understands. Passwords are long and random, so the speed of the
+/// hash makes no difference to guessing. The salt is derived from the password, so the same password is never added
+/// twice, and can be removed without reading the other values.
 pub fn hashed(password: &str) -> Vec<u8> {
     let salt = Sha256::new().chain_update("salt of ").chain_update(password).finalize();
     let salt = &salt[..SALT_BYTES];
@@ -26,7 +26,7 @@ pub fn hashed(password: &str) -> Vec<u8> {
     stored(digest(&SHA1_FOR_LEGACY_USE_ONLY, &salted).as_ref(), salt)
 }
 
-/// A value that no password has: some classes of entries must have one.
+/// Returns a value that matches no password. Some object classes require a value.
 pub fn unusable() -> Vec<u8> {
     stored(&[0; SHA1_BYTES], &[0; SALT_BYTES])
 }
@@ -35,21 +35,21 @@ fn stored(digest: &[u8], salt: &[u8]) -> Vec<u8> {
     format!("{{SSHA}}{}", BASE64_STANDARD.encode([digest, salt].concat())).into_bytes()
 }
 
-/// Whether a value of `userPassword` is that of a password, no matter who stored it; `None` if its scheme is not known here.
+/// Whether a `userPassword` value matches a password, whoever stored it. `None` if its scheme is not supported here.
 pub fn is_value_of(stored: &str, password: &str) -> Option<bool> {
-    let Some((scheme, kept)) = stored.strip_prefix('{').and_then(|rest| rest.split_once('}')) else {
+    let Some((scheme, value)) = stored.strip_prefix('{').and_then(|rest| rest.split_once('}')) else {
         return Some(stored == password);
     };
     let algorithm = match scheme.to_ascii_uppercase().as_str() {
-        "CLEARTEXT" => return Some(kept == password),
+        "CLEARTEXT" => return Some(value == password),
         "SHA" | "SSHA" => &SHA1_FOR_LEGACY_USE_ONLY,
         "SHA256" | "SSHA256" => &SHA256,
         "SHA384" | "SSHA384" => &SHA384,
         "SHA512" | "SSHA512" => &SHA512,
         _ => return None,
     };
-    let kept = BASE64_STANDARD.decode(kept).ok()?;
-    let (hash, salt) = kept.split_at_checked(algorithm.output_len())?;
+    let value = BASE64_STANDARD.decode(value).ok()?;
+    let (hash, salt) = value.split_at_checked(algorithm.output_len())?;
     let salted = Zeroizing::new([password.as_bytes(), salt].concat());
     Some(digest(algorithm, &salted).as_ref() == hash)
 }
@@ -60,7 +60,7 @@ pub fn quoted(password: &str) -> Vec<u8> {
     text.encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
-/// A time in Active Directory: since 1601, in steps of 100 ns.
+/// Formats a time for Active Directory: ticks of 100 ns since 1601.
 pub fn windows_time(time: Time) -> String {
     time.0.saturating_add(WINDOWS_EPOCH_MS).saturating_mul(WINDOWS_TICKS_PER_MS).to_string()
 }
@@ -69,7 +69,7 @@ pub const fn from_windows_time(ticks: u64) -> Time {
     Time((ticks / WINDOWS_TICKS_PER_MS).saturating_sub(WINDOWS_EPOCH_MS))
 }
 
-/// A time of LDAP (RFC 4517, section 3.3.13) in UTC, such as `20261221165545Z` or `20261221165545.783371Z`.
+/// Parses an LDAP time (RFC 4517, section 3.3.13) in UTC, such as `20261221165545Z` or `20261221165545.783371Z`.
 pub fn read_time(text: &str) -> Option<Time> {
     let (whole, rest) = text.split_at_checked(14)?;
     let part = |from: usize, to: usize| whole.get(from..to);

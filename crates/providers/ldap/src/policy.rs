@@ -1,5 +1,5 @@
-//! What a directory's password policy means for an entry: how long a password works, how soon it may be changed, and after how many
-//! wrong ones the entry is locked. Found before a rotation runs into it.
+//! Checks a directory's password policy before a rotation runs into it: how long a password is valid, how soon it may
+//! be changed, and how many wrong passwords lock the entry.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,11 +17,11 @@ use crate::{
 };
 
 const ANY: &str = "(objectClass=*)";
-/// A lock that only a person takes away (draft-behera-ldap-password-policy, section 5.3.3).
+/// The `pwdAccountLockedTime` of a lock that only an admin can remove (draft-behera-ldap-password-policy, 5.3.3).
 const LOCKED_BY_HAND: &str = "000001010000Z";
-/// `userAccountControl`: the password never ends.
+/// The `userAccountControl` flag for a password that never expires.
 const NEVER_ENDS: u64 = 0x10000;
-/// A time in Active Directory that never comes.
+/// Active Directory's timestamp for "never".
 const NEVER: u64 = i64::MAX.cast_unsigned();
 
 /// A limit, and the attribute that sets it.
@@ -29,163 +29,165 @@ type Rule<T> = Option<(T, &'static str)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Where it stands.
+    /// The DN of the policy.
     place: String,
-    /// How long a password works.
+    /// How long a password is valid.
     most_age: Rule<Span>,
-    /// How old it must be to be changed.
+    /// How old a password must be before it can be changed.
     least_age: Rule<Span>,
-    /// How many former ones are refused.
+    /// How many former passwords are rejected.
     history: Rule<u64>,
-    /// How many wrong ones in a row lock the entry.
+    /// How many consecutive wrong passwords lock the entry.
     wrong_ones: Rule<u64>,
     /// Whether the old password has to be sent with the new one.
     wants_old: Rule<()>,
-    /// Whether the entry has to choose another one after Revolve has set it.
+    /// Whether the entry must change its password after Revolve has set it.
     wants_another: Rule<()>,
-    /// Whether that depends on rights which Revolve cannot see, while it may not clear the mark.
+    /// Whether it may have to, depending on rights that Revolve cannot see, and Revolve may not clear the mark.
     may_want_another: Rule<()>,
 }
 
-/// An entry under the policies that may count for it: more than one where the directory does not tell which.
+/// An entry's password state and the policies that may apply to it. There are several if the directory does not reveal
+/// which one applies.
 #[derive(Debug, Default)]
 struct EntryPolicies {
     policies: Vec<Policy>,
-    /// When the password in use began, or when it ends.
+    /// When the current password was set, and when it expires.
     began: Option<Time>,
     ends: Option<Time>,
     locked_by: Option<&'static str>,
 }
 
-/// Finds what blocks the rotation of an entry.
+/// Reports the policy issues that affect the rotation of an entry.
 pub async fn of_entry(
     session: &mut Session,
     settings: &Settings,
     dn: &str,
-    wanted: Requirements<'_>,
+    requirements: Requirements<'_>,
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let mut found = match settings.directory {
+    let mut entry = match settings.directory {
         Directory::ActiveDirectory => active_directory(session, dn).await?,
         Directory::OpenLdap if session.is_389().await? => ruled_389(session, settings, dn).await?,
         Directory::OpenLdap if session.has_ppolicy().await? => openldap(session, dn).await?,
         Directory::OpenLdap => EntryPolicies::default(),
     };
-    if !matches!(wanted.strategy, Some(Strategy::SingleUser { .. })) {
-        // Only a single password is ever put back.
-        found.policies.iter_mut().for_each(|policy| policy.history = None);
+    if !matches!(requirements.strategy, Some(Strategy::SingleUser { .. })) {
+        // Only the single-user strategy ever restores an old password.
+        entry.policies.iter_mut().for_each(|policy| policy.history = None);
     }
-    let is_in_use = wanted
+    let is_in_use = requirements
         .current
         .is_some_and(|login| settings.entry(&login.principal).is_ok_and(|it| names::is_same(&it, dn)));
     let marked_by =
         if is_in_use { must_change::marked_by(session, settings.directory, dn).await? } else { None };
     // 389 Directory Server stores the mark as an expiry in 1970.
-    found.ends = found.ends.filter(|_| marked_by.is_none());
-    let mut obstacles = found.judge(dn, wanted.lifetime, is_in_use.then(now));
-    obstacles.extend(marked_by.map(|attribute| {
+    entry.ends = entry.ends.filter(|_| marked_by.is_none());
+    let mut issues = entry.judge(dn, requirements.lifetime, is_in_use.then(now));
+    issues.extend(marked_by.map(|attribute| {
         PreflightIssue::locked_out(format!(
             "`{dn}` must change its password before it can work (`{attribute}`): clear that mark, or rotate the credential"
         ))
     }));
-    Ok(obstacles)
+    Ok(issues)
 }
 
 impl EntryPolicies {
-    /// `now` is given where the entry has the password in use.
+    /// `now` is given only if the entry holds the password in use.
     fn judge(&self, dn: &str, lifetime: Option<Span>, now: Option<Time>) -> Vec<PreflightIssue> {
-        let mut found = Vec::new();
+        let mut issues = Vec::new();
         if let Some(attribute) = self.locked_by {
-            found.push(missing(format!(
-                "`{dn}` was locked by somebody (`{attribute}`), and a new password would open it: unlock it, or leave it out"
+            issues.push(missing(format!(
+                "`{dn}` was locked manually (`{attribute}`), and a new password would lift the lock: unlock it, or leave it out"
             )));
         }
         for policy in &self.policies {
-            let judged = policy.judge(dn, lifetime);
+            let policy_issues = policy.judge(dn, lifetime);
             if self.policies.len() == 1 {
-                found.extend(judged);
+                issues.extend(policy_issues);
             } else {
-                let maybe = |it: PreflightIssue| {
-                    PreflightIssue::notice(format!("if `{}` counts for it: {}", policy.place, it.message))
+                let conditional = |it: PreflightIssue| {
+                    PreflightIssue::notice(format!("if `{}` applies to it: {}", policy.place, it.message))
                 };
-                found.extend(judged.into_iter().map(maybe));
+                issues.extend(policy_issues.into_iter().map(conditional));
             }
         }
         let by_age = match &self.policies[..] {
             [policy] => policy.most_age.zip(self.began).map(|((age, _), began)| began.plus(age)),
             _ => None,
         };
-        if let (Some(now), Some(ends)) = (now, self.ends.or(by_age)) {
-            if ends <= now {
-                found.push(PreflightIssue::locked_out(format!(
-                    "the password of `{dn}` expired at {ends}, by the policy of the directory"
+        if let (Some(now), Some(expiry)) = (now, self.ends.or(by_age)) {
+            if expiry <= now {
+                issues.push(PreflightIssue::locked_out(format!(
+                    "the password of `{dn}` expired at {expiry}, by the policy of the directory"
                 )));
-            } else if self.policies.is_empty() && lifetime.is_some_and(|lifetime| ends < now.plus(lifetime)) {
-                found.push(PreflightIssue::notice(format!(
-                    "the password of `{dn}` expires at {ends}, by the policy of the directory"
+            } else if self.policies.is_empty() && lifetime.is_some_and(|lifetime| expiry < now.plus(lifetime))
+            {
+                issues.push(PreflightIssue::notice(format!(
+                    "the password of `{dn}` expires at {expiry}, by the policy of the directory"
                 )));
             }
         }
-        found
+        issues
     }
 }
 
 impl Policy {
     fn judge(&self, dn: &str, lifetime: Option<Span>) -> Vec<PreflightIssue> {
         let place = &self.place;
-        let mut found = Vec::new();
+        let mut issues = Vec::new();
         if let Some((age, attribute)) = self.most_age
             && lifetime.is_none_or(|lifetime| lifetime > age)
         {
-            let wanted = match lifetime {
+            let advice = match lifetime {
                 Some(lifetime) => {
                     format!("each has to work for {lifetime}: rotate more often, or give it another policy")
                 }
-                None => "a schedule has to rotate it before".to_owned(),
+                None => "a schedule has to rotate it before then".to_owned(),
             };
-            found.push(PreflightIssue::notice(format!(
-                "a password of `{dn}` expires after {age} (`{attribute}` in `{place}`), and {wanted}"
+            issues.push(PreflightIssue::notice(format!(
+                "a password of `{dn}` expires after {age} (`{attribute}` in `{place}`), and {advice}"
             )));
         }
         if let Some((age, attribute)) = self.least_age {
-            found.push(PreflightIssue::notice(format!(
-                "a password of `{dn}` cannot be changed for {age} (`{attribute}` in `{place}`): a leaked one would work as long, unless \
+            issues.push(PreflightIssue::notice(format!(
+                "a password of `{dn}` cannot be changed for {age} (`{attribute}` in `{place}`): a leaked one would work for that long, unless \
                  Revolve's entry may write `pwdReset`"
             )));
         }
         if let Some((_, attribute)) = self.history {
-            found.push(PreflightIssue::notice(format!(
-                "`{place}` refuses former passwords (`{attribute}`): if a rotation of `{dn}` fails half way, its old one cannot be put \
-                 back; two users in turn have no such gap"
+            issues.push(PreflightIssue::notice(format!(
+                "`{place}` refuses former passwords (`{attribute}`): if a rotation of `{dn}` fails half way, its old password cannot be \
+                 restored; alternating-users avoids this"
             )));
         }
         if let Some((1, attribute)) = self.wrong_ones {
-            found.push(missing(format!(
+            issues.push(missing(format!(
                 "one wrong password locks `{dn}` (`{attribute}` in `{place}`), and each rotation tries one on purpose: allow more"
             )));
         }
         if let Some(((), attribute)) = self.wants_old {
-            found.push(PreflightIssue::notice(format!(
-                "`{attribute}` in `{place}` lets nobody but the root entry change the password of `{dn}` without its old one: give it a \
-                 policy without"
+            issues.push(PreflightIssue::notice(format!(
+                "`{attribute}` in `{place}` lets only the root entry change the password of `{dn}` without its old one: give it a \
+                 policy without that setting"
             )));
         }
         if let Some(((), attribute)) = self.wants_another {
-            found.push(missing(format!(
+            issues.push(missing(format!(
                 "`{attribute}` in `{place}` makes `{dn}` change each password that Revolve sets, before it can be used: administer with \
-                 an entry that is no password administrator, or switch it off"
+                 an entry that is not a password administrator, or switch it off"
             )));
         }
         if let Some(((), attribute)) = self.may_want_another {
-            found.push(PreflightIssue::notice(format!(
+            issues.push(PreflightIssue::notice(format!(
                 "if Revolve's entry has `manage` access to `userPassword`, `{attribute}` in `{place}` makes `{dn}` change each new \
                  password before it can work: give it `write` access instead, or let it write `pwdReset`"
             )));
         }
-        found
+        issues
     }
 }
 
-/// The entry names its policy, or the default one counts, which only the configuration names.
+/// An entry either names its policy or has the default one, which only the server's configuration names.
 async fn openldap(session: &mut Session, dn: &str) -> Result<EntryPolicies, Fault> {
     const OWN: [&str; 3] = ["pwdPolicySubentry", "pwdChangedTime", "pwdAccountLockedTime"];
     let Some(entry) = session.entry(dn, ANY, &OWN).await? else { return Ok(EntryPolicies::default()) };
@@ -216,7 +218,7 @@ async fn openldap(session: &mut Session, dn: &str) -> Result<EntryPolicies, Faul
     })
 }
 
-/// Few may read the configuration: then it is not known.
+/// Returns `None` if the configuration is not readable, as for most users.
 async fn default_policy(session: &mut Session) -> Option<String> {
     let found =
         session.search("cn=config", Scope::Subtree, "(olcPPolicyDefault=*)", &["olcPPolicyDefault"]).await;
@@ -244,14 +246,16 @@ async fn active_directory(session: &mut Session, dn: &str) -> Result<EntryPolici
     let domain = session.root("defaultNamingContext").await?.first().cloned().unwrap_or_default();
     let place = first(&entry, "msDS-ResultantPSO").map_or(domain, str::to_owned);
     let ages = ["maxPwdAge", "msDS-MaximumPasswordAge", "lockoutThreshold", "msDS-LockoutThreshold"];
-    // Policies of single groups may be closed to Revolve; what follows from one stands in the entry all the same.
+    // Revolve may not be allowed to read a group's own policy, but the entry still shows the resulting expiry.
     let policy = session.entry(&place, ANY, &ages).await.ok().flatten();
-    let set = number(&entry, "pwdLastSet").filter(|set| *set > 0);
-    let ends = number(&entry, "msDS-UserPasswordExpiryTimeComputed").filter(|ends| *ends > 0);
-    let most_age = match (set, ends) {
+    let last_set = number(&entry, "pwdLastSet").filter(|last_set| *last_set > 0);
+    let expiry = number(&entry, "msDS-UserPasswordExpiryTimeComputed").filter(|expiry| *expiry > 0);
+    let most_age = match (last_set, expiry) {
         _ if number(&entry, "userAccountControl").is_some_and(|flags| flags & NEVER_ENDS != 0) => None,
         (_, Some(NEVER)) => None,
-        (Some(set), Some(ends)) => Some(Span(ends.saturating_sub(set) / password::WINDOWS_TICKS_PER_MS)),
+        (Some(last_set), Some(expiry)) => {
+            Some(Span(expiry.saturating_sub(last_set) / password::WINDOWS_TICKS_PER_MS))
+        }
         _ => policy.as_ref().and_then(|policy| {
             let age = first(policy, "msDS-MaximumPasswordAge").or_else(|| first(policy, "maxPwdAge"))?;
             let ticks = age.strip_prefix('-')?.parse::<u64>().ok().filter(|ticks| *ticks <= NEVER)?;
@@ -259,10 +263,10 @@ async fn active_directory(session: &mut Session, dn: &str) -> Result<EntryPolici
         }),
     };
     let wrong_ones = policy.as_ref().and_then(|policy| {
-        let [own, domain] = ["msDS-LockoutThreshold", "lockoutThreshold"];
-        number(policy, own)
-            .map(|most| (most, own))
-            .or_else(|| number(policy, domain).map(|most| (most, domain)))
+        let [fine_grained, domain] = ["msDS-LockoutThreshold", "lockoutThreshold"];
+        number(policy, fine_grained)
+            .map(|limit| (limit, fine_grained))
+            .or_else(|| number(policy, domain).map(|limit| (limit, domain)))
     });
     let policy = Policy {
         place,
@@ -270,55 +274,55 @@ async fn active_directory(session: &mut Session, dn: &str) -> Result<EntryPolici
         wrong_ones,
         ..Policy::default()
     };
-    let ends = ends.filter(|ends| *ends < NEVER).map(password::from_windows_time);
-    Ok(EntryPolicies { policies: vec![policy], began: None, ends, locked_by: None })
+    let expiry = expiry.filter(|expiry| *expiry < NEVER).map(password::from_windows_time);
+    Ok(EntryPolicies { policies: vec![policy], began: None, ends: expiry, locked_by: None })
 }
 
 impl Policy {
-    fn of_openldap(found: &SearchEntry) -> Self {
-        let span = |name| positive(found, name).map(|seconds| (Span::seconds(seconds), name));
-        let locks = is_on(found, "pwdLockout");
+    fn of_openldap(entry: &SearchEntry) -> Self {
+        let span = |name| positive(entry, name).map(|seconds| (Span::seconds(seconds), name));
+        let locks = is_on(entry, "pwdLockout");
         Self {
-            place: found.dn.clone(),
+            place: entry.dn.clone(),
             most_age: span("pwdMaxAge"),
             least_age: span("pwdMinAge"),
-            history: positive(found, "pwdInHistory").map(|count| (count, "pwdInHistory")),
-            wrong_ones: positive(found, "pwdMaxFailure")
+            history: positive(entry, "pwdInHistory").map(|count| (count, "pwdInHistory")),
+            wrong_ones: positive(entry, "pwdMaxFailure")
                 .filter(|_| locks)
-                .map(|most| (most, "pwdMaxFailure")),
-            wants_old: is_on(found, "pwdSafeModify").then_some(((), "pwdSafeModify")),
+                .map(|limit| (limit, "pwdMaxFailure")),
+            wants_old: is_on(entry, "pwdSafeModify").then_some(((), "pwdSafeModify")),
             wants_another: None,
-            may_want_another: is_on(found, "pwdMustChange").then_some(((), "pwdMustChange")),
+            may_want_another: is_on(entry, "pwdMustChange").then_some(((), "pwdMustChange")),
         }
     }
 
-    /// `None` if nothing of it may be read.
-    fn of_389(found: &SearchEntry, admin: &str) -> Option<Self> {
-        first(found, "passwordMaxAge").or_else(|| first(found, "passwordExp"))?;
-        let span = |name| positive(found, name).map(|seconds| (Span::seconds(seconds), name));
-        let is_root = [first(found, "nsslapd-rootdn"), first(found, "passwordAdminDN")]
+    /// Returns `None` if the policy is not readable.
+    fn of_389(entry: &SearchEntry, admin: &str) -> Option<Self> {
+        first(entry, "passwordMaxAge").or_else(|| first(entry, "passwordExp"))?;
+        let span = |name| positive(entry, name).map(|seconds| (Span::seconds(seconds), name));
+        let is_root = [first(entry, "nsslapd-rootdn"), first(entry, "passwordAdminDN")]
             .into_iter()
             .flatten()
             .any(|dn| names::is_same(dn, admin));
-        let wrong_ones = positive(found, "passwordMaxFailure").filter(|_| is_on(found, "passwordLockout"));
+        let wrong_ones = positive(entry, "passwordMaxFailure").filter(|_| is_on(entry, "passwordLockout"));
         Some(Self {
-            place: found.dn.clone(),
-            most_age: span("passwordMaxAge").filter(|_| is_on(found, "passwordExp")),
+            place: entry.dn.clone(),
+            most_age: span("passwordMaxAge").filter(|_| is_on(entry, "passwordExp")),
             least_age: span("passwordMinAge").filter(|_| !is_root),
-            history: positive(found, "passwordInHistory")
-                .filter(|_| is_on(found, "passwordHistory") && !is_root)
+            history: positive(entry, "passwordInHistory")
+                .filter(|_| is_on(entry, "passwordHistory") && !is_root)
                 .map(|count| (count, "passwordInHistory")),
-            wrong_ones: wrong_ones.map(|most| (most, "passwordMaxFailure")),
+            wrong_ones: wrong_ones.map(|limit| (limit, "passwordMaxFailure")),
             wants_old: None,
-            wants_another: (is_root && is_on(found, "passwordMustChange"))
+            wants_another: (is_root && is_on(entry, "passwordMustChange"))
                 .then_some(((), "passwordMustChange")),
             may_want_another: None,
         })
     }
 }
 
-fn missing(what: String) -> PreflightIssue {
-    PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") }
+fn missing(message: String) -> PreflightIssue {
+    PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") }
 }
 
 fn number(entry: &SearchEntry, name: &str) -> Option<u64> {

@@ -14,7 +14,7 @@ use crate::{
     settings::{Directory, Settings},
 };
 
-/// What keeps the password of an entry from being changed.
+/// Checks that an entry exists and that the admin may change its password.
 pub async fn of_entry(
     session: &mut Session,
     settings: &Settings,
@@ -23,14 +23,14 @@ pub async fn of_entry(
     let missing =
         || PreflightIssue { fix: None, ..PreflightIssue::missing(format!("there is no entry `{dn}`"), "") };
     if settings.directory == Directory::ActiveDirectory {
-        // It counts a password that is taken away and is not there as a wrong one, so the right to do so is not tried.
+        // Active Directory counts removing a nonexistent password as a wrong password, so the permission is not tested.
         let entry = session.entry(dn, "(objectClass=*)", &["objectClass"]).await?;
         return Ok(entry.is_none().then(missing));
     }
     // Removing a value that does not exist changes nothing, but the server checks the permission first.
-    let nobodys =
+    let random_hash =
         password::hashed(Password::generate(&model::resource::target::SecretPolicy::default()).expose());
-    let change = Mod::Delete(b"userPassword".to_vec(), HashSet::from([nobodys]));
+    let change = Mod::Delete(b"userPassword".to_vec(), HashSet::from([random_hash]));
     let result = session.modify(dn, vec![change]).await?;
     match result.rc {
         NO_SUCH_ATTRIBUTE => Ok(None),
@@ -39,9 +39,9 @@ pub async fn of_entry(
             let admin = &settings.admin_user;
             let rule =
                 format!("olcAccess: to attrs=userPassword by dn.exact=\"{admin}\" write by anonymous auth");
-            let what =
+            let message =
                 format!("`{admin}` may not change the password of `{dn}`; it needs a rule such as `{rule}`");
-            Ok(Some(PreflightIssue { fix: None, ..PreflightIssue::missing(what, "") }))
+            Ok(Some(PreflightIssue { fix: None, ..PreflightIssue::missing(message, "") }))
         }
         _ => Err(session.refused(&result)),
     }
@@ -56,18 +56,18 @@ pub async fn alike(
     let one = groups::of(session, settings.directory, first).await?;
     let other = groups::of(session, settings.directory, second).await?;
     let lacking = |has: &str, lacks: &str, group: &Group| {
-        let what = format!(
-            "entries that take turns must be in the same groups: `{has}` is in `{}`, `{lacks}` is not",
+        let message = format!(
+            "alternating entries must be in the same groups: `{has}` is in `{}`, `{lacks}` is not",
             group.dn
         );
-        PreflightIssue::refused(what).with_fix(joining(settings, group, lacks))
+        PreflightIssue::refused(message).with_fix(joining(settings, group, lacks))
     };
     let second_lacks = one.difference(&other).map(|group| lacking(first, second, group));
     let first_lacks = other.difference(&one).map(|group| lacking(second, first, group));
     Ok(second_lacks.chain(first_lacks).collect())
 }
 
-/// The command that puts an entry into a group.
+/// Returns the shell command that adds an entry to a group.
 fn joining(settings: &Settings, group: &Group, dn: &str) -> String {
     let attribute = group.attribute;
     let scheme = if settings.begins_with_tls() { "ldaps" } else { "ldap" };
@@ -95,7 +95,7 @@ pub async fn of_lent(
     };
     if groups::has_member(session, &group, &settings.admin_user).await? {
         return Ok(Err(PreflightIssue::refused(format!(
-            "`{}` is in `{dn}`, which may change passwords that outlive a grant: break-glass does not hand it out",
+            "`{}` is in `{dn}`, whose members may set passwords that outlive a grant, so it is not allowed for break-glass",
             settings.admin_user
         ))));
     }

@@ -1,4 +1,4 @@
-//! The other servers of a directory, found by asking it.
+//! Discovers the other servers of a directory.
 
 use ldap3::{Scope, SearchEntry};
 use provider_sdk::{
@@ -11,20 +11,20 @@ use crate::{
     settings::{Directory, Settings},
 };
 
-/// In `userAccountControl`, writable domain controllers have the flag 0x2000. Read-only ones, which cache passwords, have
-/// 0x4000000 (MS-ADTS 6.1.1.3). The rule matches either bit (MS-ADTS 3.1.1.3.4.4.2).
+/// In `userAccountControl`, writable domain controllers have the flag 0x2000. Read-only ones, which cache passwords,
+/// have 0x4000000 (MS-ADTS 6.1.1.3). The rule matches either bit (MS-ADTS 3.1.1.3.4.4.2).
 const CONTROLLERS: &str = "(&(objectCategory=computer)(userAccountControl:1.2.840.113556.1.4.804:=67117056))";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ReplicaAddress {
     host: String,
-    /// Its port, and whether TLS begins with the connection there.
+    /// The port, and whether it uses implicit TLS (LDAPS).
     port: Option<(u16, bool)>,
 }
 
-/// The servers beside those that are declared. What may not be read is not known.
+/// Returns the undeclared servers, as far as the admin may read the configuration that lists them.
 pub async fn found(session: &mut Session, settings: &Settings) -> Vec<Endpoint> {
-    let named = match settings.directory {
+    let reported = match settings.directory {
         Directory::ActiveDirectory => controllers(session).await,
         Directory::OpenLdap => match session.is_389().await {
             Ok(true) => agreements(session).await,
@@ -32,26 +32,27 @@ pub async fn found(session: &mut Session, settings: &Settings) -> Vec<Endpoint> 
             Err(fault) => Err(fault),
         },
     };
-    let named = named.unwrap_or_else(|fault| {
-        tracing::debug!(%fault, "the directory does not tell its other servers");
+    let reported = reported.unwrap_or_else(|fault| {
+        tracing::debug!(%fault, "failed to discover the directory's other servers");
         Vec::new()
     });
-    beside(settings, named)
+    beside(settings, reported)
 }
 
-/// Those that are not declared. Passwords never go in the clear to a server that nobody has declared.
-fn beside(settings: &Settings, named: Vec<ReplicaAddress>) -> Vec<Endpoint> {
+/// Keeps the undeclared servers. Without TLS only loopback ones are kept, so that no password is sent unencrypted to an
+/// undeclared host.
+fn beside(settings: &Settings, reported: Vec<ReplicaAddress>) -> Vec<Endpoint> {
     let declared = &settings.network.servers;
     let mut found: Vec<Endpoint> = Vec::new();
-    for ReplicaAddress { host, port } in named {
+    for ReplicaAddress { host, port } in reported {
         let port = port.filter(|(_, is_tls)| *is_tls == settings.begins_with_tls()).map(|(port, _)| port);
-        let one = Endpoint { host: host.to_lowercase(), port: port.unwrap_or(declared[0].port) };
+        let server = Endpoint { host: host.to_lowercase(), port: port.unwrap_or(declared[0].port) };
         let is_known =
-            |known: &Endpoint| known.port == one.port && known.host.eq_ignore_ascii_case(&one.host);
-        if (settings.network.tls.is_enabled() || is_loopback(&one.host))
+            |known: &Endpoint| known.port == server.port && known.host.eq_ignore_ascii_case(&server.host);
+        if (settings.network.tls.is_enabled() || is_loopback(&server.host))
             && !declared.iter().chain(&found).any(is_known)
         {
-            found.push(one);
+            found.push(server);
         }
     }
     found
@@ -59,17 +60,17 @@ fn beside(settings: &Settings, named: Vec<ReplicaAddress>) -> Vec<Endpoint> {
 
 async fn controllers(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
     let own = session.root("dnsHostName").await?;
-    let mut named = Vec::new();
+    let mut reported = Vec::new();
     for domain in session.root("defaultNamingContext").await? {
         let found = session.search(&domain, Scope::Subtree, CONTROLLERS, &["dNSHostName"]).await?;
         let hosts = found.iter().filter_map(|computer| first(computer, "dNSHostName"));
         let others = hosts.filter(|host| !own.iter().any(|own| own.eq_ignore_ascii_case(host)));
-        named.extend(others.map(|host| ReplicaAddress { host: host.to_owned(), port: None }));
+        reported.extend(others.map(|host| ReplicaAddress { host: host.to_owned(), port: None }));
     }
-    Ok(named)
+    Ok(reported)
 }
 
-/// Those to which a 389 Directory Server sends changes.
+/// Returns the servers to which a 389 Directory Server replicates.
 async fn agreements(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
     const ATTRIBUTES: [&str; 3] = ["nsDS5ReplicaHost", "nsDS5ReplicaPort", "nsDS5ReplicaTransportInfo"];
     let filter = "(objectClass=nsds5replicationagreement)";
@@ -83,7 +84,7 @@ async fn agreements(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault>
     Ok(found.iter().filter_map(read).collect())
 }
 
-/// Those that its configuration names: as members of one directory, or as the source of changes.
+/// Returns the servers that OpenLDAP's configuration lists as members of the directory or as replication sources.
 async fn openldap(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
     let filter = "(|(olcServerID=*)(olcSyncrepl=*))";
     let found = session.search("cn=config", Scope::Subtree, filter, &["olcServerID", "olcSyncrepl"]).await?;
@@ -94,7 +95,7 @@ async fn openldap(session: &mut Session) -> Result<Vec<ReplicaAddress>, Fault> {
     Ok(members.chain(sources).filter_map(address).collect())
 }
 
-/// Where changes come from. The other words of such a text may be secrets.
+/// Extracts the source URL from an `olcSyncrepl` value. The rest of the value may contain secrets.
 fn provider(text: &str) -> Option<&str> {
     text.split_whitespace()
         .find_map(|word| word.strip_prefix("provider="))

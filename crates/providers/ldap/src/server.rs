@@ -21,21 +21,21 @@ use crate::{
     supports,
 };
 
-/// What OpenLDAP notes at a login: since version 2.5 by `lastbind on`, before by a module.
+/// Attributes in which OpenLDAP records the last login: with `lastbind on` since version 2.5, with a module before.
 const LAST_LOGIN: [&str; 2] = ["pwdLastSuccess", "authTimestamp"];
 
 pub struct Server {
     connector: Connector,
     admin: Login,
-    /// Those that are declared, and those that the directory names; the first one answered.
+    /// The declared and discovered servers, starting with one that responded.
     servers: OnceCell<Vec<Endpoint>>,
 }
 
-/// The servers of a directory one after the other, until one makes a change.
+/// Tries the servers of a directory in order, until one accepts a change.
 struct Tries<'a> {
     directory: &'a Server,
     left: std::slice::Iter<'a, Endpoint>,
-    /// Why those before did not.
+    /// The most relevant failure so far.
     fault: Option<Fault>,
 }
 
@@ -68,14 +68,14 @@ impl Server {
         let declared = &self.settings().network.servers;
         let find = || async {
             for (at, server) in declared.iter().enumerate() {
-                let found = match self.connector.administer(server, &self.admin).await {
+                let discovered = match self.connector.administer(server, &self.admin).await {
                     Ok(mut session) => replicas::found(&mut session, self.settings()).await,
                     Err(fault) if fault.class == FailureClass::Unreachable => continue,
                     Err(_) => Vec::new(),
                 };
-                // Those that do not answer come last: each costs as long as a connection may take.
-                let (silent, others) = declared.split_at(at);
-                return [others, &found, silent].concat();
+                // Unreachable servers come last, because each costs a full connection timeout.
+                let (unreachable, others) = declared.split_at(at);
+                return [others, &discovered, unreachable].concat();
             }
             declared.clone()
         };
@@ -86,56 +86,57 @@ impl Server {
         Tries { directory: self, left: self.servers().await.iter(), fault: None }
     }
 
-    /// Finds what blocks a strategy.
+    /// Returns the issues that affect the requested strategy.
     async fn survey(
         &self,
         session: &mut Session,
-        wanted: Requirements<'_>,
+        requirements: Requirements<'_>,
     ) -> Result<Vec<PreflightIssue>, Fault> {
-        let Some(strategy) = wanted.strategy else { return Ok(Vec::new()) };
+        let Some(strategy) = requirements.strategy else { return Ok(Vec::new()) };
         let settings = self.settings();
         supports(settings, strategy).map_err(Fault::permanent)?;
-        let (mut found, mut ruled) = (Vec::new(), Vec::new());
+        let (mut issues, mut policy_issues) = (Vec::new(), Vec::new());
         let mut entries = Vec::new();
         for name in strategy.usernames() {
             let dn = self.entry(name)?;
-            if !wanted.is_own_login && names::is_same(&dn, &settings.admin_user) {
-                let message = format!("`{dn}` is the administrative user and cannot end itself");
+            if !requirements.is_own_login && names::is_same(&dn, &settings.admin_user) {
+                let message = format!("`{dn}` is the administrative user and cannot revoke its own login");
                 return Err(Fault::permanent(message));
             }
-            found.extend(preflight::of_entry(session, settings, &dn).await?);
-            ruled.extend(policy::of_entry(session, settings, &dn, wanted).await?);
+            issues.extend(preflight::of_entry(session, settings, &dn).await?);
+            policy_issues.extend(policy::of_entry(session, settings, &dn, requirements).await?);
             entries.push(dn);
         }
-        if let ([], [first, second]) = (&found[..], &entries[..]) {
-            found = preflight::alike(session, settings, [first, second]).await?;
+        if let ([], [first, second]) = (&issues[..], &entries[..]) {
+            issues = preflight::alike(session, settings, [first, second]).await?;
         }
-        found.append(&mut ruled);
-        Ok(found)
+        issues.append(&mut policy_issues);
+        Ok(issues)
     }
 
-    /// A login at one server. A locked account refuses every password: then the values of its entry tell.
+    /// Attempts a login at one server. A locked account refuses every password, so in that case the password is
+    /// compared with the entry's stored values.
     async fn probe_at(&self, server: &Endpoint, dn: &str, secret: &str) -> Probe {
-        let seen = self.connector.probe(server, dn, secret).await;
-        if !matches!(seen, Probe::Refused(_)) || self.settings().directory == Directory::ActiveDirectory {
-            return seen;
+        let probe = self.connector.probe(server, dn, secret).await;
+        if !matches!(probe, Probe::Refused(_)) || self.settings().directory == Directory::ActiveDirectory {
+            return probe;
         }
-        let Ok(mut session) = self.connector.administer(server, &self.admin).await else { return seen };
+        let Ok(mut session) = self.connector.administer(server, &self.admin).await else { return probe };
         match session.entry(dn, "(pwdAccountLockedTime=*)", &["pwdAccountLockedTime"]).await {
             Ok(Some(_)) => {}
-            Ok(None) | Err(_) => return seen,
+            Ok(None) | Err(_) => return probe,
         }
         let stored = entries::stored(&mut session, dn).await.unwrap_or_default();
-        let known: Vec<_> = stored.iter().map(|value| password::is_value_of(value, secret)).collect();
-        match &known[..] {
-            known if known.contains(&Some(true)) => {
-                Probe::Admitted("it is right, and the account is locked".into())
+        let matched: Vec<_> = stored.iter().map(|value| password::is_value_of(value, secret)).collect();
+        match &matched[..] {
+            matched if matched.contains(&Some(true)) => {
+                Probe::Admitted("the password is correct, but the account is locked".into())
             }
             [] => Probe::Unknown(Fault::retryable("the account is locked: it refuses every password")),
-            known if known.contains(&None) => {
+            matched if matched.contains(&None) => {
                 Probe::Unknown(Fault::retryable("the account is locked: it refuses every password"))
             }
-            _ => seen,
+            _ => probe,
         }
     }
 
@@ -148,7 +149,7 @@ impl Server {
     ) -> Result<String, Fault> {
         let directory = self.settings().directory;
         let note = match entries::install(session, directory, dn, login.password(), is_added).await {
-            // Some policies refuse the password that is there already, which an earlier attempt may have set.
+            // Some policies reject the current password, which an earlier attempt may have set.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
                 let probe = self.probe(login).await;
                 if probe != Probe::Live && !answer::must_change(&probe) {
@@ -179,21 +180,21 @@ impl Server {
         entries::join(session, directory, dn, temporary, group).await
     }
 
-    /// Ends a login at one server; `None` if that is a replica, which follows the others.
+    /// Retires a login at one server. Returns `None` for a replica, which gets the change from the others.
     async fn retire_at(
         &self,
         server: &Endpoint,
         dn: &str,
-        ending: &RetireRequest<'_>,
+        request: &RetireRequest<'_>,
     ) -> Result<Option<String>, Fault> {
         let mut session = self.connector.administer(server, &self.admin).await?;
-        let survivor = match ending.survivor {
+        let survivor = match request.survivor {
             Some(survivor) if names::is_same(dn, &self.entry(&survivor.principal)?) => Some(survivor),
             Some(_) | None => None,
         };
-        let ended = match survivor {
+        let result = match survivor {
             Some(survivor) => {
-                let passwords = [ending.login.password(), survivor.password()];
+                let passwords = [request.login.password(), survivor.password()];
                 match self.retire_value(&mut session, server, dn, passwords).await {
                     // Removing a password counts as a reset too.
                     Ok(note) => {
@@ -204,7 +205,7 @@ impl Server {
             }
             None => entries::retire(&mut session, self.settings().directory, dn).await,
         };
-        if session.is_replica { Ok(None) } else { ended.map(Some) }
+        if session.is_replica { Ok(None) } else { result.map(Some) }
     }
 
     async fn retire_value(
@@ -214,25 +215,25 @@ impl Server {
         dn: &str,
         passwords: [&str; 2],
     ) -> Result<String, Fault> {
-        if let Some(ended) = entries::retire_value(session, self.settings().directory, dn, passwords).await? {
-            return Ok(ended);
+        if let Some(note) = entries::retire_value(session, self.settings().directory, dn, passwords).await? {
+            return Ok(note);
         }
         let [old, new] = passwords;
-        let gone = || Ok(format!("`{dn}` has this password no more"));
+        let already_removed = || Ok(format!("`{dn}` no longer has this password"));
         if entries::has_alone(session, dn, new).await? {
-            return gone();
+            return already_removed();
         }
         match self.probe_at(server, dn, old).await {
-            Probe::Refused(_) => gone(),
+            Probe::Refused(_) => already_removed(),
             Probe::Live | Probe::Admitted(_) => entries::retire_foreign(session, dn, passwords).await,
             Probe::Unknown(fault) => Err(fault),
-            Probe::Unasked(why) => Err(Fault::permanent(why)),
+            Probe::Unasked(reason) => Err(Fault::permanent(reason)),
         }
     }
 }
 
 impl Tries<'_> {
-    /// A session at the next server that answers.
+    /// Opens a session at the next server that responds.
     async fn next(&mut self) -> Result<Session, Fault> {
         let Server { connector, admin, .. } = self.directory;
         while let Some(server) = self.left.next() {
@@ -244,12 +245,12 @@ impl Tries<'_> {
         Err(self.fault.take().unwrap_or_else(|| Fault::unreachable("no server is known")))
     }
 
-    /// Goes on after a failure that another server may not have.
+    /// Records a failure if another server may succeed. Otherwise returns it.
     fn note(&mut self, fault: Fault) -> Result<(), Fault> {
         if !fault.class.may_pass() || fault.effect != Effect::None {
             return Err(fault);
         }
-        // That a replica takes no changes is of less interest than why the others do not answer.
+        // An unreachable server is more useful to report than a read-only replica.
         if self.fault.is_none() || fault.class == FailureClass::Unreachable {
             self.fault = Some(fault);
         }
@@ -259,36 +260,36 @@ impl Tries<'_> {
 
 #[async_trait]
 impl Provider for Server {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         let mut tries = self.tries().await;
         loop {
             let mut session = tries.next().await?;
-            let mut found = match self.survey(&mut session, wanted).await {
-                Ok(found) => found,
+            let mut issues = match self.survey(&mut session, requirements).await {
+                Ok(issues) => issues,
                 Err(fault) => {
                     tries.note(fault)?;
                     continue;
                 }
             };
-            for role in wanted.break_glass_roles {
-                found.extend(preflight::of_lent(&mut session, self.settings(), role).await?.err());
+            for role in requirements.break_glass_roles {
+                issues.extend(preflight::of_lent(&mut session, self.settings(), role).await?.err());
             }
-            found.extend(self.settings().network.tls.unverified_notice());
-            return Ok(found);
+            issues.extend(self.settings().network.tls.unverified_notice());
+            return Ok(issues);
         }
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        if wanted.strategy.is_none() {
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        if requirements.strategy.is_none() {
             return Ok(());
         }
-        let mut found = self.check(Requirements { break_glass_roles: &[], ..wanted }).await?;
-        // A new password is what helps a login that has ended.
-        found.retain(|obstacle| obstacle.severity != IssueSeverity::LockedOut);
-        pass(&found)
+        let mut issues = self.check(Requirements { break_glass_roles: &[], ..requirements }).await?;
+        // A locked-out login must not block the rotation, because a new password is what fixes it.
+        issues.retain(|issue| issue.severity != IssueSeverity::LockedOut);
+        pass(&issues)
     }
 
-    /// At the first server that answers.
+    /// Probes at the first server that responds.
     async fn probe(&self, login: &Login) -> Probe {
         let dn = match self.entry(&login.principal) {
             Ok(dn) => dn,
@@ -296,8 +297,8 @@ impl Provider for Server {
         };
         let mut unknown = None;
         for server in self.servers().await {
-            let seen = self.probe_at(server, &dn, login.password()).await;
-            let Probe::Unknown(fault) = seen else { return seen };
+            let probe = self.probe_at(server, &dn, login.password()).await;
+            let Probe::Unknown(fault) = probe else { return probe };
             if fault.class != FailureClass::Unreachable {
                 return Probe::Unknown(fault);
             }
@@ -306,13 +307,13 @@ impl Provider for Server {
         Probe::Unknown(unknown.unwrap_or_else(|| Fault::unreachable("no server is known")))
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let login = installing.login;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = request.login;
         let dn = self.entry(&login.principal)?;
         let mut tries = self.tries().await;
         loop {
             let mut session = tries.next().await?;
-            match self.set(&mut session, &dn, login, installing.overlaps).await {
+            match self.set(&mut session, &dn, login, request.overlaps).await {
                 Ok(done) => return Ok(done),
                 Err(fault) => tries.note(fault)?,
             }
@@ -335,36 +336,35 @@ impl Provider for Server {
         let is_behind = |probe: &Probe| matches!(probe, Probe::Refused(_)) || answer::must_change(probe);
         if let Some((place, _)) = places.iter().find(|(_, probe)| is_behind(probe)) {
             let message = format!("waiting for {place} to replicate the new password of `{name}`");
-            // A rotation waits for as long as it takes. A grant has someone waiting for an answer.
+            // A rotation can wait indefinitely, but a person is waiting for a grant.
             let is_temporary = name.starts_with(TEMPORARY_PREFIX);
             return Err(if is_temporary { Fault::retryable(message) } else { Fault::unreachable(message) });
         }
         Ok(Verification { note, places: if places.len() > 1 { places } else { Vec::new() } })
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        protect_admin(ending, |name| self.is_admin(name))?;
-        let dn = self.entry(&ending.login.principal)?;
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        protect_admin(request, |name| self.is_admin(name))?;
+        let dn = self.entry(&request.login.principal)?;
         let servers = self.servers().await;
-        let ended = join_all(servers.iter().map(|server| self.retire_at(server, &dn, ending))).await;
+        let results = join_all(servers.iter().map(|server| self.retire_at(server, &dn, request))).await;
         let (mut notes, mut faults) = (Vec::new(), Vec::new());
-        for one in ended {
-            match one {
+        for result in results {
+            match result {
                 Ok(note) => notes.extend(note),
                 Err(fault) => faults.push(fault),
             }
         }
         notes.dedup();
         if notes.is_empty() {
-            let replicas =
-                || Fault::retryable("each server that is known is a replica, which takes no changes");
+            let replicas = || Fault::retryable("all known servers are read-only replicas");
             return Err(faults.into_iter().next().unwrap_or_else(replicas));
         }
         notes.extend(faults.into_iter().map(|fault| fault.message));
         Ok(notes.join("; "))
     }
 
-    /// No directory lets its connections be closed by others.
+    /// Directories offer no way to close another client's connections.
     async fn sever(&self, _: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
         Ok(ClosedSessions::default())
     }
@@ -434,8 +434,8 @@ impl TemporaryUsers for Server {
         let mut tries = self.tries().await;
         loop {
             let mut session = tries.next().await?;
-            let lent = preflight::of_lent(&mut session, self.settings(), &temporary.role).await?;
-            let group = lent.map_err(|obstacle| Fault::rejected(obstacle.message))?;
+            let checked = preflight::of_lent(&mut session, self.settings(), &temporary.role).await?;
+            let group = checked.map_err(|issue| Fault::rejected(issue.message))?;
             match self.lend(&mut session, &dn, temporary, &group).await {
                 Ok(done) => return Ok(done),
                 Err(fault) => tries.note(fault)?,
@@ -474,7 +474,7 @@ impl Inspector for Server {
     /// record every login.
     async fn logins_since(&self, login: &Login, since: Time) -> Result<LoginActivity, Fault> {
         let dn = self.entry(&login.principal)?;
-        let asked = self.servers().await.iter().map(async |server| {
+        let queries = self.servers().await.iter().map(async |server| {
             let mut session = self.connector.administer(server, &self.admin).await?;
             let entry = session.entry(&dn, "(objectClass=*)", &LAST_LOGIN).await?;
             let last = entry.and_then(|entry| {
@@ -482,16 +482,16 @@ impl Inspector for Server {
             });
             Ok::<_, Fault>((server, last))
         });
-        let asked = join_all(asked).await;
-        let replies: Vec<_> = asked.iter().filter_map(|one| one.as_ref().ok()).collect();
-        // Some keep whole seconds: a login in the same one may have been before.
+        let results = join_all(queries).await;
+        let replies: Vec<_> = results.iter().filter_map(|one| one.as_ref().ok()).collect();
+        // Some servers record whole seconds, so a login in the same second may have been earlier.
         let is_later = |last: Time| last.0 > since.plus(Span::seconds(1)).0;
-        let seen = replies
+        let recent_login = replies
             .iter()
             .find_map(|(server, last)| last.filter(|last| is_later(*last)).map(|last| (server, last)));
-        Ok(match seen {
+        Ok(match recent_login {
             Some((server, last)) => LoginActivity::Active(format!("a login at {server}, {last}")),
-            None if replies.len() == asked.len() && replies.iter().all(|(_, last)| last.is_some()) => {
+            None if replies.len() == results.len() && replies.iter().all(|(_, last)| last.is_some()) => {
                 LoginActivity::Idle
             }
             None => LoginActivity::Unsupported,
@@ -499,6 +499,6 @@ impl Inspector for Server {
     }
 
     async fn hidden_sessions(&self) -> Result<Option<String>, Fault> {
-        Ok(Some("connections that are open at the directory go on until their clients close them".into()))
+        Ok(Some("connections to the directory stay open until their clients close them".into()))
     }
 }

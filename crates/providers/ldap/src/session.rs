@@ -32,37 +32,37 @@ pub struct Session {
     place: String,
     /// Whether the connection is safe from eavesdropping.
     pub is_private: bool,
-    /// Whether the server has sent a change elsewhere: it is a replica that takes none.
+    /// Whether the server has referred a change to another server, which means that it is a read-only replica.
     pub is_replica: bool,
-    /// What the server says of itself, once it was asked.
+    /// The root DSE, cached once it is read.
     root: Option<SearchEntry>,
 }
 
 impl Connector {
     /// `access` may hold a certificate beside the password.
     pub fn new(settings: Settings, access: &Material) -> Result<Self, Fault> {
-        let own = ClientCertificate::of(access)?;
-        let tls = settings.network.tls.client_config(own.as_ref())?.map(Arc::new);
-        Ok(Self { settings, tls, shows_certificate: own.is_some() })
+        let certificate = ClientCertificate::of(access)?;
+        let tls = settings.network.tls.client_config(certificate.as_ref())?.map(Arc::new);
+        Ok(Self { settings, tls, shows_certificate: certificate.is_some() })
     }
 
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// A session of the administrative entry. Without a password the directory knows it by its certificate.
+    /// Opens a session of the admin entry. Without a password, it authenticates with the client certificate.
     pub async fn administer(&self, server: &Endpoint, admin: &Login) -> Result<Session, Fault> {
         let opened = async {
             let mut ldap = self.open(server).await?;
-            let asked = ldap.with_timeout(self.settings.network.connect_timeout);
+            let request = ldap.with_timeout(self.settings.network.connect_timeout);
             let result = match admin.password() {
-                "" if self.shows_certificate => asked.sasl_external_bind().await,
+                "" if self.shows_certificate => request.sasl_external_bind().await,
                 "" => {
                     return Err(Fault::wrong_credential(
                         "the administrative user has neither password nor certificate",
                     ));
                 }
-                password => asked.simple_bind(&admin.principal, password).await,
+                password => request.simple_bind(&admin.principal, password).await,
             };
             let result = result.map_err(|error| answer::not_connected(&error))?;
             match result.rc {
@@ -91,8 +91,9 @@ impl Connector {
             }
             let mut ldap = self.open(server).await?;
             let policy = RawControl { ctype: PASSWORD_POLICY.to_owned(), crit: false, val: None };
-            let asked = ldap.with_timeout(self.settings.network.connect_timeout).with_controls(vec![policy]);
-            asked.simple_bind(dn, password).await.map_err(|error| answer::not_connected(&error))
+            let request =
+                ldap.with_timeout(self.settings.network.connect_timeout).with_controls(vec![policy]);
+            request.simple_bind(dn, password).await.map_err(|error| answer::not_connected(&error))
         };
         match bound.await {
             Ok(result) => answer::bound(&result),
@@ -108,7 +109,7 @@ impl Connector {
         let scheme = if self.settings.begins_with_tls() { "ldaps" } else { "ldap" };
         let opened = LdapConnAsync::with_settings(options, &format!("{scheme}://{server}")).await;
         let (connection, ldap) = opened.map_err(|error| answer::not_connected(&error))?;
-        // It ends with its last handle; its error reaches the pending call as well.
+        // The task ends when the last handle is dropped. A pending call also receives any connection error.
         tokio::spawn(async { drop(connection.drive().await) });
         Ok(ldap)
     }
@@ -121,11 +122,11 @@ impl Session {
         self.noted(result)
     }
 
-    /// Has the server set a password and hash it by its own rules (RFC 3062). The password itself is sent.
+    /// Has the server set a password and hash it by its own rules (RFC 3062). The password is sent in plaintext.
     pub async fn set_password(&mut self, dn: &str, password: &str) -> Result<LdapResult, Fault> {
-        let asked = PasswordModify { user_id: Some(dn), old_pass: None, new_pass: Some(password) };
-        let result = self.ldap.with_timeout(self.within).extended(asked).await;
-        self.noted(result.map(|answer| answer.1))
+        let request = PasswordModify { user_id: Some(dn), old_pass: None, new_pass: Some(password) };
+        let result = self.ldap.with_timeout(self.within).extended(request).await;
+        self.noted(result.map(|response| response.1))
     }
 
     pub async fn add(&mut self, dn: &str, attributes: Attributes) -> Result<LdapResult, Fault> {
@@ -138,7 +139,7 @@ impl Session {
         self.noted(result)
     }
 
-    /// One entry, if it is there, can be seen and matches.
+    /// Returns an entry if it exists, is visible and matches the filter.
     pub async fn entry(
         &mut self,
         dn: &str,
@@ -167,7 +168,7 @@ impl Session {
         }
     }
 
-    /// What the server says of itself by an attribute of its root entry.
+    /// Returns the values of an attribute of the root DSE.
     pub async fn root(&mut self, attribute: &str) -> Result<Vec<String>, Fault> {
         if self.root.is_none() {
             self.root = self.entry("", "(objectClass=*)", &["*", "+"]).await?;
@@ -175,12 +176,12 @@ impl Session {
         Ok(self.root.as_ref().map(|root| values(root, attribute).to_vec()).unwrap_or_default())
     }
 
-    /// Whether the server wants plain passwords and hashes them itself. It accepts hashes from few users.
+    /// Whether to send plaintext passwords for the server to hash. 389 Directory Server accepts hashes from few users.
     pub async fn takes_clear(&mut self) -> Result<bool, Fault> {
         Ok(self.is_private && self.is_389().await?)
     }
 
-    /// Whether it is a 389 Directory Server, as FreeIPA has it.
+    /// Whether the server is a 389 Directory Server, which FreeIPA also uses.
     pub async fn is_389(&mut self) -> Result<bool, Fault> {
         Ok(self.root("vendorName").await?.iter().any(|vendor| vendor.contains("389 Project")))
     }
@@ -191,7 +192,7 @@ impl Session {
             && self.root("supportedControl").await?.iter().any(|it| it == PASSWORD_POLICY))
     }
 
-    /// The fault that a result stands for, saying where.
+    /// Converts a failed result into a fault that names the server.
     pub fn refused(&self, result: &LdapResult) -> Fault {
         answer::fault(result).within(&self.place)
     }
@@ -203,7 +204,7 @@ impl Session {
     }
 
     fn lost(&self, error: &LdapError) -> Fault {
-        Fault::lost(format!("{}: the connection was lost before the answer: {error}", self.place))
+        Fault::lost(format!("{}: the connection was lost before the reply: {error}", self.place))
     }
 }
 

@@ -10,6 +10,7 @@ use provider_sdk::{
         CONNECT_TIMEOUT, CONSUMER_HOST, CONSUMER_PORT, ENDPOINTS, HOST, Network, PASSWORD, STATEMENT_TIMEOUT,
     },
     params::{Description, Form, Param, ParamError, Params},
+    target::AccountNameError,
     tls::{CA_CERT, CA_FILE, TLS},
 };
 
@@ -55,10 +56,10 @@ pub(super) static DESCRIPTION: Description = Description {
     is_open: false,
 };
 
-/// What keeps the passwords.
+/// The type of directory, which determines how passwords are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Directory {
-    /// In `userPassword`, as many as one likes. OpenLDAP takes hashes; 389 Directory Server makes them.
+    /// Any number of passwords in `userPassword`. OpenLDAP accepts hashes; 389 Directory Server computes them itself.
     OpenLdap,
     /// One password in `unicodePwd`, which can be written and not read.
     ActiveDirectory,
@@ -70,9 +71,9 @@ pub struct Settings {
     pub start_tls: bool,
     pub directory: Directory,
     pub admin_user: String,
-    /// Where accounts are that are given by a name alone.
+    /// The base DN of accounts that are given by name only.
     people: Option<String>,
-    /// Where temporary entries are made.
+    /// The base DN of temporary entries.
     lent_below: Option<String>,
 }
 
@@ -92,44 +93,45 @@ impl Settings {
             Some(_) | None => Directory::OpenLdap,
         };
         if directory == Directory::ActiveDirectory && !network.tls.is_enabled() {
-            return Err(ParamError::invalid("tls", "Active Directory takes new passwords over TLS alone"));
+            return Err(ParamError::invalid("tls", "Active Directory accepts new passwords only over TLS"));
         }
-        let named = |name, dn: &str| {
-            names::check(dn).map_err(|reason| ParamError::invalid(name, reason))?;
+        let checked_dn = |name, dn: &str| {
+            names::check(dn).map_err(|error| ParamError::invalid(name, error))?;
             Ok::<_, ParamError>(dn.to_owned())
         };
-        let people = params.text("people")?.map(|dn| named("people", dn)).transpose()?;
+        let people = params.text("people")?.map(|dn| checked_dn("people", dn)).transpose()?;
         Ok(Self {
             start_tls,
             directory,
-            admin_user: named("admin_user", params.required("admin_user")?)?,
+            admin_user: checked_dn("admin_user", params.required("admin_user")?)?,
             lent_below: lent_below(people.as_deref(), &target.break_glass_roles)?,
             people,
             network,
         })
     }
 
-    /// Whether TLS begins with the connection, and not later in it.
+    /// Whether connections use implicit TLS (LDAPS) rather than StartTLS or none.
     pub const fn begins_with_tls(&self) -> bool {
         self.network.tls.is_enabled() && !self.start_tls
     }
 
-    /// The entry of an account: its DN, or its name below `people`.
-    pub fn entry(&self, account: &str) -> Result<String, String> {
+    /// Returns the DN of an account, which is given either as a DN or as a name below `people`.
+    pub fn entry(&self, account: &str) -> Result<String, AccountNameError> {
         if account.contains('=') {
-            return names::check(account).map(|()| account.to_owned());
+            names::check(account).map_err(|error| AccountNameError::invalid(account, "an account", error))?;
+            return Ok(account.to_owned());
         }
-        let (place, lacking) = match account.starts_with(TEMPORARY_PREFIX) {
-            true => (&self.lent_below, "the place of temporary entries is not known: declare `people`"),
-            false => (&self.people, "an account is a DN, or a name where `people` is declared"),
+        let (base, problem) = match account.starts_with(TEMPORARY_PREFIX) {
+            true => (&self.lent_below, "the base DN of temporary entries is not known: declare `people`"),
+            false => (&self.people, "it must be a DN unless `people` is declared"),
         };
-        let place = place.as_ref().ok_or_else(|| format!("`{account}`: {lacking}"))?;
-        Ok(names::below(self.directory.naming(), account, place))
+        let base = base.as_ref().ok_or_else(|| AccountNameError::invalid(account, "an account", problem))?;
+        Ok(names::below(self.directory.naming(), account, base))
     }
 }
 
 impl Directory {
-    /// The attribute that names an entry among those beside it.
+    /// Returns the attribute of an entry's relative DN.
     pub const fn naming(self) -> &'static str {
         match self {
             Self::OpenLdap => "uid",
@@ -138,7 +140,7 @@ impl Directory {
     }
 }
 
-/// The port follows from TLS, and whether there is TLS from the host.
+/// Reads the network settings. The default port depends on TLS, and the default for TLS depends on the host.
 fn network(given: &BTreeMap<String, String>, start_tls: bool) -> Result<Network, ParamError> {
     let network = Network::read(Params::read(given, &DESCRIPTION)?)?;
     if !network.tls.is_enabled() || start_tls || given.contains_key("port") {
@@ -150,16 +152,20 @@ fn network(given: &BTreeMap<String, String>, start_tls: bool) -> Result<Network,
 }
 
 fn lent_below(people: Option<&str>, roles: &[String]) -> Result<Option<String>, ParamError> {
-    let refused = |reason: String| ParamError::invalid("breakGlassRoles", reason);
-    roles.iter().try_for_each(|role| names::check(role)).map_err(refused)?;
+    const PARAM: &str = "breakGlassRoles";
+    roles
+        .iter()
+        .try_for_each(|role| names::check(role))
+        .map_err(|error| ParamError::invalid(PARAM, error))?;
     if let Some(people) = people {
         return Ok(Some(people.to_owned()));
     }
-    let mut places = roles.iter().filter_map(|role| names::parent(role));
-    let first = places.next();
-    if places.any(|place| Some(place) != first) {
-        return Err(refused(
-            "the groups are in several places: declare `people` for temporary entries".into(),
+    let mut parents = roles.iter().filter_map(|role| names::parent(role));
+    let first = parents.next();
+    if parents.any(|parent| Some(parent) != first) {
+        return Err(ParamError::invalid(
+            PARAM,
+            "the groups have different parent entries: declare `people` for temporary entries",
         ));
     }
     Ok(first.map(str::to_owned))
@@ -194,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn active_directory_without_tls_and_names_that_are_none_are_refused() {
+    fn active_directory_without_tls_and_invalid_dns_are_refused() {
         assert!(parse(&[("directory", "active-directory")], &[]).is_err());
         assert!(parse(&[("starttls", "yes")], &[]).is_err());
         assert!(parse(&[("host", "::1"), ("tls", "verify")], &[]).is_err());
@@ -204,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_is_a_dn_or_a_name_in_a_known_place() {
+    fn an_account_is_a_dn_or_a_name_below_a_known_base() {
         let bare = parse(&[], &["cn=operators,ou=groups"]).unwrap();
         assert_eq!(bare.entry("uid=app,ou=people").as_deref(), Ok("uid=app,ou=people"));
         assert_eq!(bare.entry("revolve_bg_1_x").as_deref(), Ok("uid=revolve_bg_1_x,ou=groups"));
