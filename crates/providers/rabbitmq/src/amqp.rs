@@ -1,5 +1,5 @@
-//! As much of AMQP 0-9-1 as a login takes: the server's `start`, `tune` and `open-ok`, or its `close` (specification, section 1.4
-//! and table of classes).
+//! The subset of AMQP 0-9-1 that a login needs: the server's `start`, `tune` and `open-ok`, or its `close`
+//! (specification, section 1.4 and the table of classes).
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ const FRAME_END: u8 = 0xCE;
 const METHOD_FRAME: u8 = 1;
 /// The class of all methods here.
 const CONNECTION: u16 = 10;
-/// Longest frame that is read: before `tune`, nobody has agreed on more than 4096 bytes, and servers send a little more.
+/// Maximum frame size. The limit before `tune` is 4096 bytes, but servers send slightly more.
 const LONGEST_FRAME: usize = 1 << 16;
 const ACCESS_REFUSED: u16 = 403;
 
@@ -34,13 +34,13 @@ struct Method {
     arguments: Vec<u8>,
 }
 
-/// Logs in, opens the virtual host and leaves.
+/// Logs in, opens the virtual host and closes the connection.
 pub async fn probe(
     server: &Endpoint,
     tls: Option<Arc<ClientConfig>>,
     login: &Login,
     vhost: &str,
-    within: Duration,
+    time_limit: Duration,
 ) -> Probe {
     let attempt = async {
         let mut wire = Wire::open(server, tls).await.map_err(|error| wire::fault(&error))?;
@@ -49,37 +49,40 @@ pub async fn probe(
         }
         Ok(enter(&mut wire, vhost).await)
     };
-    let probe = match timeout(within, attempt).await {
+    let probe = match timeout(time_limit, attempt).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(Fault::unreachable("no answer in time")),
+        Err(_) => Err(Fault::unreachable("timed out waiting for a response")),
     };
     probe.unwrap_or_else(|fault| Probe::Unknown(fault.within(&format!("AMQP at {server}"))))
 }
 
-/// Sends the password. Answers a refusal, or nothing when it is accepted.
+/// Sends the password. Returns the refusal, or `None` if the password is accepted.
 async fn authenticate(wire: &mut Wire, login: &Login) -> Result<Option<Probe>, Fault> {
     let lost = |error: io::Error| wire::fault(&error);
     wire.write(HEADER).await.map_err(lost)?;
     let first = receive(wire).await.map_err(lost)?;
     if first.number != START {
-        return Err(Fault::unreachable(format!("it does not greet: {}", first.words())));
+        return Err(Fault::unreachable(format!(
+            "the server did not send `connection.start`: {}",
+            first.words()
+        )));
     }
     wire.write(&start_ok(login)).await.map_err(lost)?;
     // With `authentication_failure_close` the server always reports a refusal, so a dropped connection proves nothing.
-    let answer = receive(wire).await.map_err(lost)?;
-    match (answer.number, answer.code()) {
+    let response = receive(wire).await.map_err(lost)?;
+    match (response.number, response.code()) {
         (TUNE, _) => {
             // The server's limits, and no heartbeats.
-            let limits = answer.arguments.get(..6).unwrap_or(&[0; 6]);
+            let limits = response.arguments.get(..6).unwrap_or(&[0; 6]);
             wire.write(&frame(TUNE_OK, &[limits, &[0, 0]].concat())).await.map_err(lost)?;
             Ok(None)
         }
-        (CLOSE, ACCESS_REFUSED) => Ok(Some(Probe::Refused(answer.words()))),
-        _ => Err(Fault::unreachable(answer.words())),
+        (CLOSE, ACCESS_REFUSED) => Ok(Some(Probe::Refused(response.words()))),
+        _ => Err(Fault::unreachable(response.words())),
     }
 }
 
-/// Opens the virtual host. The password is accepted by now, whatever else comes.
+/// Opens the virtual host. The password has been accepted, whatever happens here.
 async fn enter(wire: &mut Wire, vhost: &str) -> Probe {
     let open = [&short(vhost)[..], &[0, 0]].concat();
     let entered = async {
@@ -87,31 +90,31 @@ async fn enter(wire: &mut Wire, vhost: &str) -> Probe {
         receive(wire).await
     };
     match entered.await {
-        Ok(answer) if answer.number == OPEN_OK => {
+        Ok(response) if response.number == OPEN_OK => {
             leave(wire).await;
             Probe::Live
         }
-        Ok(answer) => Probe::Admitted(answer.words()),
+        Ok(response) => Probe::Admitted(response.words()),
         Err(error) => Probe::Admitted(format!("the virtual host `{vhost}` was not opened: {error}")),
     }
 }
 
-/// Says goodbye, so that the server neither warns of a lost client nor counts it any longer.
+/// Closes the connection cleanly, so that the server logs no warning and stops counting it.
 async fn leave(wire: &mut Wire) {
     let mut arguments = 200_u16.to_be_bytes().to_vec();
     arguments.extend([0; 5]);
     if wire.write(&frame(CLOSE, &arguments)).await.is_ok() {
-        while let Ok(answer) = receive(wire).await {
-            if answer.number == CLOSE_OK {
+        while let Ok(response) = receive(wire).await {
+            if response.number == CLOSE_OK {
                 break;
             }
         }
     }
 }
 
-/// The next method; frames of other kinds are passed over.
+/// Reads the next `connection` method, and skips other frames.
 async fn receive(wire: &mut Wire) -> io::Result<Method> {
-    let no_amqp = || io::Error::other("it does not speak AMQP 0-9-1");
+    let no_amqp = || io::Error::other("the server does not speak AMQP 0-9-1");
     loop {
         let mut head = [0; 7];
         wire.read_exact(&mut head).await?;
@@ -140,7 +143,7 @@ async fn receive(wire: &mut Wire) -> io::Result<Method> {
 }
 
 impl Method {
-    /// The number that a `close` gives as its reason; 0 for other methods.
+    /// Returns the reply code of a `close`, or 0 for other methods.
     fn code(&self) -> u16 {
         match self.arguments[..] {
             [high, low, ..] if self.number == CLOSE => u16::from_be_bytes([high, low]),
@@ -148,7 +151,7 @@ impl Method {
         }
     }
 
-    /// What a `close` says, for display.
+    /// Returns the reply text of a `close`, or a description of another method.
     fn words(&self) -> String {
         let text = match &self.arguments[..] {
             [_, _, length, rest @ ..] if self.number == CLOSE => rest.get(..usize::from(*length)),
@@ -156,12 +159,12 @@ impl Method {
         };
         match text {
             Some(text) => String::from_utf8_lossy(text).into_owned(),
-            None => format!("an unexpected answer ({CONNECTION}, {})", self.number),
+            None => format!("an unexpected response ({CONNECTION}, {})", self.number),
         }
     }
 }
 
-/// The answer to `start`, with the password by the mechanism PLAIN (RFC 4616).
+/// Builds the response to `start`, which carries the password with the PLAIN mechanism (RFC 4616).
 fn start_ok(login: &Login) -> Zeroizing<Vec<u8>> {
     const CAPABILITY: &[u8] = b"\x1cauthentication_failure_closet\x01";
     let capabilities = [&short("capabilities")[..], b"F", &long(CAPABILITY)].concat();
@@ -186,7 +189,7 @@ fn frame(method: u16, arguments: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A text of at most 255 bytes, with its length before it.
+/// Encodes a short string: a length byte, then at most 255 bytes.
 fn short(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len()).unwrap_or(u8::MAX);
     [&[length], &text.as_bytes()[..usize::from(length)]].concat()
@@ -206,19 +209,19 @@ mod tests {
 
     use super::*;
 
-    /// What a login comes to at a server that gives these answers in turn and then hangs up.
-    async fn met_with(answers: Vec<Vec<u8>>) -> Probe {
+    /// Probes a mock server that sends these responses in turn and then closes the connection.
+    async fn probe_mock(responses: Vec<Vec<u8>>) -> Probe {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = Endpoint { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
         let serving = tokio::spawn(async move {
             let mut stream = listener.accept().await.unwrap().0;
-            for answer in answers {
-                let mut asked = [0; 1024];
-                assert_ne!(stream.read(&mut asked).await.unwrap(), 0);
-                stream.write_all(&answer).await.unwrap();
+            for response in responses {
+                let mut request = [0; 1024];
+                assert_ne!(stream.read(&mut request).await.unwrap(), 0);
+                stream.write_all(&response).await.unwrap();
             }
             stream.shutdown().await.unwrap();
-            // What is left unread would have the connection reset, and the last answer lost.
+            // Unread data would reset the connection, and the last response would be lost.
             drop(stream.read_to_end(&mut Vec::new()).await);
         });
         let login = Login::new("app", SecretString::from("password"));
@@ -232,21 +235,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_refusal_in_words_proves_that_a_login_is_dead() {
+    async fn only_an_explicit_refusal_counts_as_refused() {
         let greeting = || frame(START, &[0, 9]);
-        let refused = met_with(vec![greeting(), closed(403, "ACCESS_REFUSED")]).await;
+        let refused = probe_mock(vec![greeting(), closed(403, "ACCESS_REFUSED")]).await;
         assert_eq!(refused, Probe::Refused("ACCESS_REFUSED".into()));
         for unclear in [vec![], vec![greeting()], vec![greeting(), closed(320, "CONNECTION_FORCED")]] {
-            assert!(matches!(met_with(unclear).await, Probe::Unknown(_)));
+            assert!(matches!(probe_mock(unclear).await, Probe::Unknown(_)));
         }
-        assert!(matches!(met_with(vec![b"AMQP\0\0\x09\x01".to_vec()]).await, Probe::Unknown(_)));
+        assert!(matches!(probe_mock(vec![b"AMQP\0\0\x09\x01".to_vec()]).await, Probe::Unknown(_)));
     }
 
     #[tokio::test]
-    async fn an_accepted_password_is_alive_even_where_the_virtual_host_is_closed_to_it() {
+    async fn a_password_counts_as_accepted_even_if_the_virtual_host_is_denied() {
         let tune = frame(TUNE, &[7, 255, 0, 2, 0, 0, 0, 60]);
         let refused = closed(530, "NOT_ALLOWED");
-        let admitted = met_with(vec![frame(START, &[0, 9]), tune, refused]).await;
+        let admitted = probe_mock(vec![frame(START, &[0, 9]), tune, refused]).await;
         assert_eq!(admitted, Probe::Admitted("NOT_ALLOWED".into()));
     }
 }

@@ -1,4 +1,4 @@
-//! The management API: users, what they may do, and their connections.
+//! A client for the management API: users, their permissions and their connections.
 
 use std::{
     collections::BTreeMap,
@@ -36,14 +36,14 @@ pub struct Api {
 #[derive(Clone, Debug, Deserialize)]
 pub struct User {
     pub name: String,
-    /// A list, or a text with commas before version 3.9: it is sent back as it came.
+    /// A list, or a comma-separated string before version 3.9. It is sent back in the same form.
     tags: Value,
     /// Such as `max-connections`.
     #[serde(default)]
     pub limits: Value,
 }
 
-/// What a user may do in one virtual host, by patterns of names.
+/// A user's permissions in one virtual host, as patterns of resource names.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Permission {
     pub vhost: String,
@@ -88,11 +88,11 @@ pub struct Channel {
     pub message_stats: Value,
 }
 
-/// One of the brokers that share their users.
+/// A node of the cluster.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Node {
     pub name: String,
-    /// Whether the node that was asked can see it.
+    /// Whether the node that was queried can see it.
     #[serde(default)]
     pub running: bool,
 }
@@ -136,7 +136,7 @@ impl User {
 }
 
 impl Connection {
-    /// How the client calls itself, if it does.
+    /// Returns the name that the client reports.
     pub fn client(&self) -> &str {
         let property = |name| self.client_properties.get(name).and_then(Value::as_str);
         property("connection_name").or_else(|| property("product")).unwrap_or("a client without a name")
@@ -155,7 +155,7 @@ impl Api {
         Ok(Self { http, root, place, admin })
     }
 
-    /// The brokers that share their users: one of them answers for all.
+    /// Lists the nodes of the cluster, as the queried node sees them.
     pub async fn nodes(&self) -> Result<Vec<Node>, Fault> {
         let url = self.url(&["nodes"]) + "?columns=name,running";
         self.read_at(&url).await.map(Option::unwrap_or_default)
@@ -176,7 +176,8 @@ impl Api {
         Ok(users.unwrap_or_default().into_iter().map(|user| user.name).collect())
     }
 
-    /// Gives a user a password, or none that would be accepted; a new user is made. Tags are replaced, so they are given again.
+    /// Creates or updates a user with a password, or with none that works. The API replaces the tags, so those of
+    /// `like` are sent again.
     pub async fn put_user(&self, name: &str, password: Option<&str>, like: &User) -> Result<(), Fault> {
         let hash = password.map(hashed).unwrap_or_default();
         let algorithm = "rabbit_password_hashing_sha256";
@@ -206,37 +207,40 @@ impl Api {
         self.change(Method::PUT, &["topic-permissions", &permission.vhost, user], Some(&body)).await
     }
 
-    /// The names of a user's open connections, which the broker itself keeps and which are true at once; none before version 3.10.8, where
-    /// there is no such list.
+    /// Returns the names of a user's open connections from the broker's own list, which is always current. Returns
+    /// `None` before version 3.10.8, which has no such list.
     pub async fn connections(&self, user: &str) -> Result<Option<Vec<String>>, Fault> {
-        // A user without connections is answered with an empty list.
+        // For a user without connections, the response is an empty list.
         let found: Option<Vec<NamedItem>> = self.read(&["connections", "username", user]).await?;
         Ok(found.map(|found| found.into_iter().map(|one| one.name).collect()))
     }
 
-    /// A user's open connections by the statistics, which are seconds old, and how far the clock there is ahead of ours, in milliseconds.
+    /// Returns a user's open connections from the statistics, which lag by seconds, and the server's clock skew in
+    /// milliseconds.
     pub async fn shown_connections(&self, user: &str) -> Result<(Vec<Connection>, i64), Fault> {
-        let (mut shown, ahead) = self.all_connections().await?;
-        shown.retain(|one| one.user == user);
-        Ok((shown, ahead))
+        let (mut connections, skew_ms) = self.all_connections().await?;
+        connections.retain(|one| one.user == user);
+        Ok((connections, skew_ms))
     }
 
-    /// The same of all users.
+    /// Like [`Self::shown_connections`], but for all users.
     pub async fn all_connections(&self) -> Result<(Vec<Connection>, i64), Fault> {
         const COLUMNS: &str = "?columns=name,user,connected_at,peer_host,client_properties.connection_name,client_properties.product";
-        let asked = async {
+        let request = async {
             let reply = self.send(Method::GET, &(self.url(&["connections"]) + COLUMNS), None).await?;
             match reply.status.as_u16() {
                 200 => Ok((reply.json::<Vec<Connection>>()?, reply.date)),
                 _ => Err(self.refused(&reply)),
             }
         };
-        let (shown, date) = asked.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))?;
-        Ok((shown, date.map_or(0, ahead)))
+        let (connections, date) =
+            request.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))?;
+        Ok((connections, date.map_or(0, ahead)))
     }
 
-    /// Whether the statistics show a connection of this name. When a connection ends while it begins, the list of its user may keep
-    /// it for ever. Where statistics are switched off, they do not speak against that list.
+    /// Whether the statistics show a connection with this name. A connection that closes while it is being opened may
+    /// stay in its user's list forever. Returns `true` if statistics are disabled, because they cannot contradict that
+    /// list.
     pub async fn is_shown(&self, connection: &str) -> Result<bool, Fault> {
         let query = format!("?page=1&page_size=100&columns=name&name={}", escaped(connection));
         let reply = self.send(Method::GET, &(self.url(&["connections"]) + &query), None).await;
@@ -263,7 +267,7 @@ impl Api {
         self.change(Method::DELETE, &["connections", "username", user], None).await
     }
 
-    /// What there is at a path, if anything.
+    /// Gets the resource at a path, or `None` if it does not exist.
     async fn read<T: DeserializeOwned>(&self, path: &[&str]) -> Result<Option<T>, Fault> {
         self.read_at(&self.url(path)).await
     }
@@ -280,7 +284,7 @@ impl Api {
         found.await.map_err(|fault| self.at(Fault { effect: Effect::None, ..fault }))
     }
 
-    /// Changes what is at a path; what is gone already may be deleted again.
+    /// Changes the resource at a path. Deleting one that does not exist succeeds.
     async fn change(&self, method: Method, path: &[&str], body: Option<&Value>) -> Result<(), Fault> {
         let deletes = method == Method::DELETE;
         let reply = self.send(method, &self.url(path), body).await.map_err(|fault| self.at(fault))?;
@@ -304,7 +308,7 @@ impl Api {
         self.http.send(request).await.map_err(with_certificate_advice)
     }
 
-    /// Both a wrong password and a missing tag are answered with 401; the reason tells them apart ("Not administrator user").
+    /// Both a wrong password and a missing tag result in 401. The reason distinguishes them ("Not administrator user").
     fn refused(&self, reply: &Reply) -> Fault {
         let reason = match reply.json::<Refusal>() {
             Ok(Refusal { reason: Value::String(reason) }) => reason,
@@ -326,18 +330,19 @@ impl Api {
     }
 }
 
-/// The server's clock skew in milliseconds. `date` has whole seconds, so less than two count as none.
+/// Returns how many milliseconds the server's clock is ahead. `date` has whole seconds, so less than two count as zero.
 fn ahead(date: SystemTime) -> i64 {
     let millis = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
-    let ahead = date.duration_since(SystemTime::now()).map_or_else(|error| -millis(error.duration()), millis);
-    if ahead.abs() < 2_000 { 0 } else { ahead }
+    let skew_ms =
+        date.duration_since(SystemTime::now()).map_or_else(|error| -millis(error.duration()), millis);
+    if skew_ms.abs() < 2_000 { 0 } else { skew_ms }
 }
 
 pub fn limits(user: &User) -> BTreeMap<&str, &Value> {
     user.limits.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value)).collect()
 }
 
-/// One part of a path (RFC 3986): the virtual host `/` is one too.
+/// Percent-encodes a path segment (RFC 3986). The virtual host `/` is a single segment too.
 fn escaped(part: &str) -> String {
     let mut escaped = String::with_capacity(part.len());
     for byte in part.bytes() {
@@ -351,7 +356,7 @@ fn escaped(part: &str) -> String {
     escaped
 }
 
-/// A password as RabbitMQ keeps it: a salt, and the SHA-256 of the salt and the password
+/// Hashes a password as RabbitMQ stores it: a salt, then the SHA-256 of the salt and the password
 /// (<https://www.rabbitmq.com/docs/passwords>).
 fn hashed(password: &str) -> Zeroizing<String> {
     salted(rand::random(), password)
@@ -373,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stays_one_part_of_a_path() {
+    fn a_name_stays_one_path_segment() {
         assert_eq!(escaped("/"), "%2F");
         assert_eq!(escaped("a b/../c?d#é"), "a%20b%2F..%2Fc%3Fd%23%C3%A9");
     }

@@ -12,61 +12,66 @@ use crate::api::{Api, Connection};
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// Consecutive polls that must find no connection: a new one is listed slightly after it authenticates.
 const EMPTY_LOOKS: u32 = 3;
-/// Statistics are at most five seconds old. So long after it was closed, a connection that they do not show is gone, although the broker
-/// still lists it; and so long after a password has ended, they show every connection that it has opened.
+/// Statistics are at most five seconds old. This long after a connection was closed, it is gone if they do not show it,
+/// even if the broker still lists it. This long after a password was retired, they show every connection opened with
+/// it.
 pub const STATISTICS_AFTER: Duration = Duration::from_secs(6);
 /// How long to sample connections, to catch short ones.
 const WATCHED_FOR: Duration = Duration::from_secs(1);
-/// How the connections of Revolve call themselves.
+/// The connection name that Revolve uses.
 pub const OWN: &str = "revolve";
 
-/// Closes the connections of a user and returns once they are gone. Where the user `lives_on`, those that come later are left alone.
-pub async fn close(api: &Api, user: &str, lives_on: bool) -> Result<u64, Fault> {
-    let Some(open) = api.connections(user).await? else { return close_shown(api, user, lives_on).await };
+/// Closes a user's connections and returns once they are gone. If the user `lives_on` with a newer password, later
+/// connections are left open.
+pub async fn close(api: &Api, user: &str, keeps_password: bool) -> Result<u64, Fault> {
+    let Some(open) = api.connections(user).await? else {
+        return close_shown(api, user, keeps_password).await;
+    };
     let mut seen = BTreeSet::from_iter(open);
     if !seen.is_empty() {
         api.close_connections(user).await?;
     }
-    let (begun, mut gone) = (Instant::now(), BTreeSet::new());
-    let mut empty_looks = 0;
-    while empty_looks < EMPTY_LOOKS {
+    let (started, mut gone) = (Instant::now(), BTreeSet::new());
+    let mut empty_polls = 0;
+    while empty_polls < EMPTY_LOOKS {
         sleep(LOOK_AGAIN).await;
-        let mut left = api.connections(user).await?.unwrap_or_default();
-        if begun.elapsed() > STATISTICS_AFTER {
-            for one in &left {
-                if seen.contains(one) && !api.is_shown(one).await? {
-                    gone.insert(one.clone());
+        let mut remaining = api.connections(user).await?.unwrap_or_default();
+        if started.elapsed() > STATISTICS_AFTER {
+            for name in &remaining {
+                if seen.contains(name) && !api.is_shown(name).await? {
+                    gone.insert(name.clone());
                 }
             }
         }
-        left.retain(|one| !gone.contains(one));
-        if lives_on {
-            left.retain(|one| seen.contains(one));
-        } else if !left.is_empty() {
-            // The second time, the broker no longer waits for a client that does not answer.
+        remaining.retain(|name| !gone.contains(name));
+        if keeps_password {
+            remaining.retain(|name| seen.contains(name));
+        } else if !remaining.is_empty() {
+            // On the second request, the broker no longer waits for an unresponsive client.
             api.close_connections(user).await?;
         }
-        empty_looks = if left.is_empty() { empty_looks + 1 } else { 0 };
-        seen.extend(left);
+        empty_polls = if remaining.is_empty() { empty_polls + 1 } else { 0 };
+        seen.extend(remaining);
     }
     Ok(count(&seen))
 }
 
-/// The same before version 3.10.8, where a broker tells the connections of all users, and late. Each is closed by its name.
-async fn close_shown(api: &Api, user: &str, lives_on: bool) -> Result<u64, Fault> {
+/// Like [`close`], for brokers before 3.10.8, which only list all users' connections, and with a delay. Closes each
+/// connection by name.
+async fn close_shown(api: &Api, user: &str, keeps_password: bool) -> Result<u64, Fault> {
     let (mut seen, mut last_found) = (BTreeSet::new(), Instant::now());
     loop {
         let (shown, _) = api.shown_connections(user).await?;
         for Connection { name, .. } in &shown {
             let is_new = seen.insert(name.clone());
-            if is_new || !lives_on {
+            if is_new || !keeps_password {
                 api.close_connection(name).await?;
             }
-            if is_new && !lives_on {
+            if is_new && !keeps_password {
                 last_found = Instant::now();
             }
         }
-        if last_found.elapsed() > STATISTICS_AFTER && (lives_on || shown.is_empty()) {
+        if last_found.elapsed() > STATISTICS_AFTER && (keeps_password || shown.is_empty()) {
             return Ok(count(&seen));
         }
         sleep(LOOK_AGAIN * 5).await;
@@ -77,18 +82,18 @@ fn count(names: &BTreeSet<String>) -> u64 {
     u64::try_from(names.len()).unwrap_or(u64::MAX)
 }
 
-/// Who has opened connections as a user since `since`.
+/// Lists the clients that have opened connections as `user` since `since`.
 pub async fn watch(api: &Api, user: &str, since: Time) -> Result<LoginActivity, Fault> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let before = BTreeSet::from_iter(api.connections(user).await?.unwrap_or_default());
     let mut new = BTreeSet::new();
-    while begun.elapsed() < WATCHED_FOR {
+    while started.elapsed() < WATCHED_FOR {
         sleep(LOOK_AGAIN).await;
         let open = api.connections(user).await?.unwrap_or_default();
         new.extend(open.into_iter().filter(|name| !before.contains(name)));
     }
     loop {
-        let (shown, ahead) = match api.shown_connections(user).await {
+        let (shown, skew_ms) = match api.shown_connections(user).await {
             Ok(shown) => shown,
             // Statistics may be switched off.
             Err(fault) if fault.class == FailureClass::RejectedByTarget => {
@@ -96,20 +101,21 @@ pub async fn watch(api: &Api, user: &str, since: Time) -> Result<LoginActivity, 
             }
             Err(fault) => return Err(fault),
         };
-        let since = since.0.saturating_add_signed(ahead);
-        let mut users = ClientCounts::default();
+        let since = since.0.saturating_add_signed(skew_ms);
+        let mut clients = ClientCounts::default();
         for one in shown.iter().filter(|one| one.connected_at > since && one.client() != OWN) {
-            users.add(one.client(), &one.peer_host);
+            clients.add(one.client(), &one.peer_host);
         }
-        // These may have ended before the statistics knew of them.
+        // These connections may have closed before the statistics recorded them.
         for name in new.iter().filter(|name| !shown.iter().any(|one| one.name == **name)) {
-            users.add("a client", peer(name));
+            clients.add("a client", peer(name));
         }
-        // One that is listed and not shown has just begun, or was forgotten: soon the statistics know.
+        // A connection that is listed but not in the statistics is either new or stale. The statistics will soon show
+        // which.
         let open = api.connections(user).await?.unwrap_or_default();
         let is_unclear = open.iter().any(|name| !shown.iter().any(|one| one.name == *name));
-        if !users.is_empty() || !is_unclear || begun.elapsed() > STATISTICS_AFTER {
-            return Ok(users.into());
+        if !clients.is_empty() || !is_unclear || started.elapsed() > STATISTICS_AFTER {
+            return Ok(clients.into());
         }
         sleep(LOOK_AGAIN * 5).await;
     }

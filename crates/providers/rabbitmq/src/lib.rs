@@ -1,7 +1,7 @@
-//! RabbitMQ, tested with version 3.10. Users are changed through the management API, which is given a hash computed here; a login is
-//! proven by logging in over AMQP 0-9-1; connections are closed by the broker.
+//! The RabbitMQ provider, tested with version 3.10. Users are changed through the management API, which receives a hash
+//! that is computed here. A login is verified by logging in over AMQP 0-9-1. The broker closes connections on request.
 //!
-//! What the administrative user needs is in docs/guides/rabbitmq.md; [`Provider::preflight`] names what is missing.
+//! docs/guides/rabbitmq.md lists the rights that the admin user needs; [`Provider::preflight`] reports missing ones.
 
 mod amqp;
 mod api;
@@ -34,12 +34,12 @@ use provider_sdk::{
     params::{Description, ParamError},
     preflight::pass,
     provider::refuses_any_password,
-    target::{TargetKind, protect_admin, refused},
+    target::{AccountNameError, StrategyError, TargetKind, protect_admin, refused},
 };
 use rustls::ClientConfig;
 use settings::{DESCRIPTION, Settings};
 
-/// Longest name of a user: AMQP gives it one byte for its length.
+/// Maximum length of a user name. AMQP encodes the length in one byte.
 const NAME_BYTES: usize = 255;
 pub struct RabbitMq;
 
@@ -51,12 +51,15 @@ impl TargetKind for RabbitMq {
     fn check(&self, target: &Target) -> Result<(), ParamError> {
         let settings = Settings::parse(&target.params)?;
         match target.break_glass_roles.contains(&settings.admin_user) {
-            true => Err(ParamError::invalid("breakGlassRoles", "the administrative user is not handed out")),
+            true => Err(ParamError::invalid(
+                "breakGlassRoles",
+                "the administrative user is not allowed for break-glass",
+            )),
             false => Ok(()),
         }
     }
 
-    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), String> {
+    fn supports(&self, _: &Target, strategy: &Strategy) -> Result<(), StrategyError> {
         supports(strategy)
     }
 
@@ -87,40 +90,43 @@ impl TargetKind for RabbitMq {
         _: &NodeSettings,
     ) -> Result<Box<dyn Provider>, Fault> {
         let settings = Settings::parse(&target.params).map_err(|error| refused(target, &error))?;
-        let own = ClientCertificate::of(&access)?;
-        let tls = settings.network.tls.client_config(own.as_ref())?;
+        let certificate = ClientCertificate::of(&access)?;
+        let tls = settings.network.tls.client_config(certificate.as_ref())?;
         let api = Api::new(&settings, tls.clone(), Login::new(settings.admin_user.clone(), access.clone()))?;
         Ok(Box::new(Broker { settings, tls: tls.map(Arc::new), api, access }))
     }
 }
 
-fn supports(strategy: &Strategy) -> Result<(), String> {
+fn supports(strategy: &Strategy) -> Result<(), StrategyError> {
     if let Strategy::Overlapping { .. } = strategy {
-        let message =
-            "a RabbitMQ user has one password: use single-user, or alternating-users for an overlap";
-        return Err(message.into());
+        return Err(StrategyError::OnePassword { account: "a RabbitMQ user" });
     }
     if let Strategy::AlternatingUsers { usernames: [first, second] } = strategy
         && first == second
     {
-        return Err(format!("alternating-users needs two users, not `{first}` twice"));
+        return Err(StrategyError::SameUserTwice { noun: "users", name: first.clone() });
     }
-    strategy.usernames().into_iter().try_for_each(check_name)
+    Ok(strategy.usernames().into_iter().try_for_each(check_name)?)
 }
 
-/// Checks that a text can be the name of a user or virtual host, and one part of a path.
-fn check_name(name: &str) -> Result<(), String> {
+/// Checks that `name` is valid for a user or virtual host, and as a URL path segment.
+fn check_name(name: &str) -> Result<(), AccountNameError> {
     let is_path = matches!(name, "" | "." | "..");
     if is_path || name.len() > NAME_BYTES || name.contains('\0') {
-        return Err(format!("`{name}` is no name for RabbitMQ: use 1 to {NAME_BYTES} bytes"));
+        return Err(AccountNameError::invalid(
+            name,
+            "a name in RabbitMQ",
+            format!("use 1 to {NAME_BYTES} bytes"),
+        ));
     }
     Ok(())
 }
 
-/// What is said of a node that the others do not see.
-const AWAY: &str = "it does not run, or is cut off from the node that was asked";
+/// The reason given for a node that the others cannot see.
+const AWAY: &str = "the node is not running, or is unreachable from the node that was queried";
 
-/// One broker, or a cluster of them: they share their users, and each knows the connections of all that it sees.
+/// A broker or a cluster. The nodes of a cluster share their users, and each knows the connections of all nodes that it
+/// can reach.
 struct Broker {
     settings: Settings,
     tls: Option<Arc<ClientConfig>>,
@@ -134,72 +140,72 @@ impl Broker {
         amqp::probe(server, tls, login, vhost, network.connect_timeout).await
     }
 
-    /// The nodes that the one that answers does not see: there, connections may go on and users be as they were.
+    /// Returns the nodes that the responding node cannot see. They may still have open connections and outdated users.
     async fn away(&self) -> Result<Vec<String>, Fault> {
         let nodes = self.api.nodes().await?.into_iter();
         Ok(nodes.filter(|node| !node.running).map(|node| node.name).collect())
     }
 
-    /// Finds what blocks a strategy.
+    /// Returns the issues that affect `strategy`.
     async fn survey(&self, strategy: &Strategy, is_own_login: bool) -> Result<Vec<PreflightIssue>, Fault> {
         supports(strategy).map_err(Fault::permanent)?;
         let names = strategy.usernames();
         let admin = &self.settings.admin_user;
         if !is_own_login && names.contains(&admin.as_str()) {
             return Err(Fault::permanent(format!(
-                "`{admin}` is the administrative user and cannot end itself"
+                "`{admin}` is the administrative user and cannot revoke its own login"
             )));
         }
-        let (mut found, mut accounts) = (Vec::new(), Vec::new());
+        let (mut issues, mut accounts) = (Vec::new(), Vec::new());
         for name in names {
             let account = preflight::account(&self.api, name).await?;
-            found.extend(preflight::of_user(name, account.as_ref(), &self.settings.vhost));
+            issues.extend(preflight::of_user(name, account.as_ref(), &self.settings.vhost));
             accounts.extend(account);
         }
         if let [first, second] = &accounts[..] {
-            found.extend(preflight::alike(first, second));
+            issues.extend(preflight::alike(first, second));
         }
         for account in &accounts {
-            found.extend(preflight::of_protection(&self.api, account.user()).await?);
-            let anyone = Login::new(&account.user().name, Password::generate(&SecretPolicy::default()));
-            match refuses_any_password(self, &anyone).await {
+            issues.extend(preflight::of_protection(&self.api, account.user()).await?);
+            let random_login = Login::new(&account.user().name, Password::generate(&SecretPolicy::default()));
+            match refuses_any_password(self, &random_login).await {
                 Err(fault) if fault.class == FailureClass::Permanent => {
-                    found.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
+                    issues.push(PreflightIssue { fix: None, ..PreflightIssue::missing(fault.message, "") });
                 }
                 checked => checked?,
             }
         }
-        Ok(found)
+        Ok(issues)
     }
 }
 
 #[async_trait]
 impl Provider for Broker {
-    async fn check(&self, wanted: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
+    async fn check(&self, requirements: Requirements<'_>) -> Result<Vec<PreflightIssue>, Fault> {
         // A user that cannot read itself cannot change others.
         self.api.user(&self.settings.admin_user).await?;
-        let mut found = match wanted.strategy {
+        let mut issues = match requirements.strategy {
             None => Vec::new(),
-            Some(strategy) => self.survey(strategy, wanted.is_own_login).await?,
+            Some(strategy) => self.survey(strategy, requirements.is_own_login).await?,
         };
-        for role in wanted.break_glass_roles {
-            found.extend(preflight::of_lent(role, preflight::account(&self.api, role).await?.as_ref()));
+        for role in requirements.break_glass_roles {
+            issues.extend(preflight::of_lent(role, preflight::account(&self.api, role).await?.as_ref()));
         }
-        found.extend(self.settings.network.tls.unverified_notice());
-        Ok(found)
+        issues.extend(self.settings.network.tls.unverified_notice());
+        Ok(issues)
     }
 
-    async fn preflight(&self, wanted: Requirements<'_>) -> Result<(), Fault> {
-        let Some(strategy) = wanted.strategy else { return Ok(()) };
-        pass(&self.survey(strategy, wanted.is_own_login).await?)
+    async fn preflight(&self, requirements: Requirements<'_>) -> Result<(), Fault> {
+        let Some(strategy) = requirements.strategy else { return Ok(()) };
+        pass(&self.survey(strategy, requirements.is_own_login).await?)
     }
 
     async fn probe(&self, login: &Login) -> Probe {
         self.log_in(&self.settings.amqp, self.tls.clone(), login).await
     }
 
-    async fn install(&self, installing: &InstallRequest<'_>) -> Result<String, Fault> {
-        let login = installing.login;
+    async fn install(&self, request: &InstallRequest<'_>) -> Result<String, Fault> {
+        let login = request.login;
         let name = &login.principal;
         let Some(user) = self.api.user(name).await? else {
             return Err(Fault::rejected(format!(
@@ -210,10 +216,10 @@ impl Provider for Broker {
         Ok(format!("`{name}` has a new password"))
     }
 
-    async fn retire(&self, ending: &RetireRequest<'_>) -> Result<String, Fault> {
-        protect_admin(ending, |name| name == self.settings.admin_user)?;
-        let name = &ending.login.principal;
-        if lives_on(ending) {
+    async fn retire(&self, request: &RetireRequest<'_>) -> Result<String, Fault> {
+        protect_admin(request, |name| name == self.settings.admin_user)?;
+        let name = &request.login.principal;
+        if lives_on(request) {
             return Ok(format!("`{name}` has one password, and it is a newer one"));
         }
         let Some(user) = self.api.user(name).await? else {
@@ -223,10 +229,11 @@ impl Provider for Broker {
         Ok(format!("`{name}` has no password any more"))
     }
 
-    /// Where the user lives on, its connections are closed once: those with the new password come back.
-    async fn sever(&self, ending: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
-        protect_admin(ending, |name| name == self.settings.admin_user)?;
-        let count = connections::close(&self.api, &ending.login.principal, lives_on(ending)).await?;
+    /// If the user keeps a newer password, its connections are closed only once, and clients with that password
+    /// reconnect.
+    async fn sever(&self, request: &RetireRequest<'_>) -> Result<ClosedSessions, Fault> {
+        protect_admin(request, |name| name == self.settings.admin_user)?;
+        let count = connections::close(&self.api, &request.login.principal, lives_on(request)).await?;
         let missed = self.away().await?.into_iter().map(|node| (node, AWAY.to_owned())).collect();
         Ok(ClosedSessions { count, missed })
     }
@@ -257,53 +264,59 @@ impl Topology for Broker {
             hindrance: (!node.running).then(|| AWAY.to_owned()),
         });
         let mut places: Vec<Place> = nodes.collect();
-        if let Some((there, _)) = self.settings.for_consumers() {
-            let reached = reach(&there, self.settings.network.connect_timeout).await;
+        if let Some((consumer, _)) = self.settings.for_consumers() {
+            let reached = reach(&consumer, self.settings.network.connect_timeout).await;
             places.push(Place {
-                name: there.to_string(),
+                name: consumer.to_string(),
                 kind: PlaceKind::ForConsumers,
-                hindrance: reached.err(),
+                hindrance: reached.err().map(|error| error.to_string()),
             });
         }
         Ok(if places.len() > 1 { places } else { Vec::new() })
     }
 
-    /// What one node says of a login holds for all that it sees.
+    /// A probe at one node also holds for all nodes that it can reach.
     async fn probe_everywhere(&self, login: &Login) -> Vec<(String, Probe)> {
         let probe = self.probe(login).await;
-        let away = match self.away().await {
-            Ok(away) => away,
+        let down = match self.away().await {
+            Ok(nodes) => nodes,
             Err(fault) => {
-                tracing::debug!(%fault, "whether a node is away is not known");
+                tracing::debug!(%fault, "failed to list the nodes that are down");
                 Vec::new()
             }
         };
-        let place = if away.is_empty() { String::new() } else { self.settings.amqp.to_string() };
-        let away = away.into_iter().map(|node| (node, Probe::Unknown(Fault::unreachable(AWAY))));
-        iter::once((place, probe)).chain(away).collect()
+        let place = if down.is_empty() { String::new() } else { self.settings.amqp.to_string() };
+        let down = down.into_iter().map(|node| (node, Probe::Unknown(Fault::unreachable(AWAY))));
+        iter::once((place, probe)).chain(down).collect()
     }
 
     async fn probe_for_consumers(&self, login: &Login) -> Option<(String, Probe)> {
-        let (there, tls) = self.settings.for_consumers()?;
-        let place = there.to_string();
-        if is_loopback(&there.host) && !is_loopback(&self.settings.amqp.host) {
-            return Some((place, Probe::Unasked("it is on the machine of each consumer".into())));
+        let (consumer, tls) = self.settings.for_consumers()?;
+        let place = consumer.to_string();
+        if is_loopback(&consumer.host) && !is_loopback(&self.settings.amqp.host) {
+            return Some((place, Probe::Unasked("the address is local to each consumer's host".into())));
         }
-        let tls = ClientCertificate::of(&self.access).and_then(|own| tls.client_config(own.as_ref()));
+        let tls = ClientCertificate::of(&self.access)
+            .and_then(|certificate| tls.client_config(certificate.as_ref()));
         Some((
             place,
             match tls {
-                Ok(tls) => self.log_in(&there, tls.map(Arc::new), login).await,
+                Ok(tls) => self.log_in(&consumer, tls.map(Arc::new), login).await,
                 Err(fault) => Probe::Unknown(fault),
             },
         ))
     }
 
-    /// A broker closes the connections of a user at all nodes: that is done once more when none of these is down any longer.
-    async fn sever_at(&self, ending: &RetireRequest<'_>, places: &[String]) -> Result<ClosedSessions, Fault> {
-        let away = self.away().await?.into_iter().filter(|node| places.contains(node));
-        let missed: Vec<_> = away.map(|node| (node, AWAY.to_owned())).collect();
-        if missed.is_empty() { self.sever(ending).await } else { Ok(ClosedSessions { count: 0, missed }) }
+    /// A broker closes a user's connections at all nodes at once, so this repeats that when all of `places` are up
+    /// again.
+    async fn sever_at(
+        &self,
+        request: &RetireRequest<'_>,
+        places: &[String],
+    ) -> Result<ClosedSessions, Fault> {
+        let down = self.away().await?.into_iter().filter(|node| places.contains(node));
+        let missed: Vec<_> = down.map(|node| (node, AWAY.to_owned())).collect();
+        if missed.is_empty() { self.sever(request).await } else { Ok(ClosedSessions { count: 0, missed }) }
     }
 }
 
@@ -319,7 +332,7 @@ impl TemporaryUsers for Broker {
         // A protected copy could never be removed.
         self.api.put_user(name, Some(temporary.login.password()), &account.user().unprotected()).await?;
         account.copy_to(&self.api, name).await?;
-        Ok(format!("`{name}` may do what `{role}` may, until Revolve ends it"))
+        Ok(format!("`{name}` has the permissions of `{role}` until Revolve removes it"))
     }
 
     async fn remove_user(&self, principal: &str, _role: &str) -> Result<String, Fault> {
@@ -365,9 +378,9 @@ impl Inspector for Broker {
     }
 }
 
-/// Whether the user goes on with a newer password.
-fn lives_on(ending: &RetireRequest<'_>) -> bool {
-    ending.survivor.is_some_and(|survivor| survivor.principal == ending.login.principal)
+/// Whether the user keeps a newer password.
+fn lives_on(request: &RetireRequest<'_>) -> bool {
+    request.survivor.is_some_and(|survivor| survivor.principal == request.login.principal)
 }
 
 fn check_temporary(name: &str) -> Result<&str, Fault> {
@@ -392,16 +405,16 @@ mod tests {
 
     use super::{connections::STATISTICS_AFTER, *};
 
-    /// A management API that answers the beginning of a request with a status and a body.
-    async fn broker(answer: impl Fn(&str) -> (u16, &'static str) + Send + 'static) -> SocketAddr {
+    /// Starts a mock management API that maps the start of each request to a status and a body.
+    async fn broker(respond: impl Fn(&str) -> (u16, &'static str) + Send + 'static) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let mut heard = [0; 4_096];
-                let length = stream.read(&mut heard).await.unwrap();
-                let (status, body) = answer(&String::from_utf8_lossy(&heard[..length]));
+                let mut buffer = [0; 4_096];
+                let length = stream.read(&mut buffer).await.unwrap();
+                let (status, body) = respond(&String::from_utf8_lossy(&buffer[..length]));
                 let head =
                     format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}", body.len());
                 stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
@@ -425,18 +438,18 @@ mod tests {
         let access = Material::from(secrecy::SecretString::from("administrator"));
         let server = RabbitMq.connect(&target, access, &NodeSettings::default()).unwrap();
         let login = Login::new("app", secrecy::SecretString::from("ended"));
-        let ending = RetireRequest { login: &login, survivor: None };
-        tokio::time::timeout(STATISTICS_AFTER + Duration::from_secs(2), server.sever(&ending))
+        let request = RetireRequest { login: &login, survivor: None };
+        tokio::time::timeout(STATISTICS_AFTER + Duration::from_secs(2), server.sever(&request))
             .await
             .map(Result::unwrap)
     }
 
     #[tokio::test]
-    async fn a_connection_that_the_broker_forgot_to_strike_off_is_gone() {
+    async fn a_stale_entry_in_the_connection_list_counts_as_closed() {
         let listing = |shown: &'static str| {
-            broker(move |asked| match asked {
-                _ if asked.starts_with("GET /api/connections?") => (200, shown),
-                _ if asked.starts_with("GET /api/nodes") => (200, r#"[{"name": "b", "running": false}]"#),
+            broker(move |request| match request {
+                _ if request.starts_with("GET /api/connections?") => (200, shown),
+                _ if request.starts_with("GET /api/nodes") => (200, r#"[{"name": "b", "running": false}]"#),
                 _ => (200, r#"[{"name": "a -> b"}]"#),
             })
         };
@@ -444,31 +457,31 @@ mod tests {
         let open = listing(r#"{"items": [{"name": "a -> b"}]}"#).await;
         let (gone, open) = tokio::join!(sever(gone), sever(open));
         assert_eq!(gone, Ok(ClosedSessions { count: 1, missed: vec![("b".into(), AWAY.into())] }));
-        assert!(open.is_err(), "what is open is waited for");
+        assert!(open.is_err(), "an open connection is waited for");
     }
 
     #[tokio::test]
     async fn an_older_broker_closes_connections_by_their_names() {
         let is_open = AtomicBool::new(true);
-        let older = broker(move |asked| match asked {
-            _ if asked.starts_with("GET /api/connections?") && is_open.load(Relaxed) => {
+        let older = broker(move |request| match request {
+            _ if request.starts_with("GET /api/connections?") && is_open.load(Relaxed) => {
                 (200, r#"[{"name": "a -> b", "user": "app"}, {"name": "c -> b", "user": "other"}]"#)
             }
-            _ if asked.starts_with("DELETE /api/connections/a%20-%3E%20b ") => {
+            _ if request.starts_with("DELETE /api/connections/a%20-%3E%20b ") => {
                 is_open.store(false, Relaxed);
                 (204, "")
             }
-            _ if asked.starts_with("GET /api/connections/username/") => (404, "{}"),
-            _ if asked.starts_with("GET ") => (200, "[]"),
+            _ if request.starts_with("GET /api/connections/username/") => (404, "{}"),
+            _ if request.starts_with("GET ") => (200, "[]"),
             _ => (500, "{}"),
         });
         assert_eq!(sever(older.await).await, Ok(ClosedSessions::from(1)));
     }
 
     #[test]
-    fn strategies_that_a_user_cannot_serve_are_refused_with_another() {
+    fn unsupported_strategies_and_invalid_user_names_are_rejected() {
         let overlapping = supports(&Strategy::Overlapping { username: "app".into() });
-        assert!(overlapping.unwrap_err().contains("alternating-users"));
+        assert!(overlapping.unwrap_err().to_string().contains("alternating-users"));
         let two = |second: &str| Strategy::AlternatingUsers { usernames: ["app".into(), second.into()] };
         assert!(supports(&two("app")).is_err() && supports(&two("..")).is_err());
         assert_eq!(supports(&two("app b")), Ok(()));

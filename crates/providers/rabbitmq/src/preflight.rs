@@ -6,7 +6,7 @@ use provider_sdk::{Fault, IssueSeverity, PreflightIssue, shell::quoted};
 
 use crate::api::{Api, PROTECTED, Permission, TopicPermission, User, limits};
 
-/// The tag that makes users.
+/// The tag that allows creating users.
 const ADMINISTRATOR: &str = "administrator";
 
 pub struct Account {
@@ -21,22 +21,23 @@ pub async fn account(api: &Api, name: &str) -> Result<Option<Account>, Fault> {
     Ok(Some(Account { user, permissions, topics }))
 }
 
-/// What keeps a user from logging in to the virtual host of the target.
+/// Checks that a user exists and may open the target's virtual host.
 pub fn of_user(name: &str, account: Option<&Account>, vhost: &str) -> Option<PreflightIssue> {
     let Some(account) = account else {
-        let what = format!("user `{name}` does not exist: create it with its permissions first");
-        return Some(PreflightIssue::missing(what, format!("rabbitmqctl add_user {}", quoted(name))));
+        let message = format!("user `{name}` does not exist: create it with its permissions first");
+        return Some(PreflightIssue::missing(message, format!("rabbitmqctl add_user {}", quoted(name))));
     };
     let may_enter = account.permissions.iter().any(|one| one.vhost == vhost);
     (!may_enter).then(|| {
-        let what = format!("`{name}` may not open the virtual host `{vhost}`: give it the patterns it needs");
+        let message =
+            format!("`{name}` may not open the virtual host `{vhost}`: give it the patterns it needs");
         let none = Permission {
             vhost: vhost.to_owned(),
             configure: String::new(),
             write: String::new(),
             read: String::new(),
         };
-        PreflightIssue::missing(what, none.command(name))
+        PreflightIssue::missing(message, none.command(name))
     })
 }
 
@@ -61,11 +62,11 @@ pub async fn of_protection(api: &Api, user: &User) -> Result<Option<PreflightIss
     }))
 }
 
-/// Whether two users that alternate are alike: what works with one has to work with the other. Where both have something and
-/// differ in it, the second is to follow the first.
+/// Checks that two alternating users are equivalent, so that whatever works with one works with the other. If both have
+/// a setting with different values, the fix changes the second user.
 pub fn alike(first: &Account, second: &Account) -> Vec<PreflightIssue> {
-    let mut found = lacking(first, second, false);
-    found.extend(lacking(second, first, true));
+    let mut issues = lacking(first, second, false);
+    issues.extend(lacking(second, first, true));
     let tags = |account: &Account| {
         let tags = account.user.tags().into_iter().filter(|tag| *tag != PROTECTED).map(str::to_owned);
         tags.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
@@ -73,55 +74,55 @@ pub fn alike(first: &Account, second: &Account) -> Vec<PreflightIssue> {
     let tagged = tags(first);
     if tagged != tags(second) {
         let (one, other) = (&first.user.name, &second.user.name);
-        let what = format!("`{one}` has the tags ({}), `{other}` has others", tagged.join(", "));
+        let message = format!("`{one}` has the tags ({}), `{other}` has others", tagged.join(", "));
         let command = format!("rabbitmqctl set_user_tags {} {}", quoted(other), tagged.join(" "));
-        found.push(differs(&what, command.trim_end().to_owned()));
+        issues.push(differs(&message, command.trim_end().to_owned()));
     }
-    found
+    issues
 }
 
-/// What one user has and the other has not, or has differently; `only_new` leaves the latter out.
+/// Reports what `has` has and `lacks` does not. Unless `only_new` is set, also reports values that differ.
 fn lacking(has: &Account, lacks: &Account, only_new: bool) -> Vec<PreflightIssue> {
     let (one, other) = (&has.user.name, &lacks.user.name);
-    let mut found = Vec::new();
-    let mut lacking = |words: String, command: String| {
-        found.push(differs(&format!("`{one}` has {words}, `{other}` has not"), command));
+    let mut issues = Vec::new();
+    let mut lacking = |description: String, command: String| {
+        issues.push(differs(&format!("`{one}` has {description}, `{other}` does not"), command));
     };
     for permission in &has.permissions {
-        let there = lacks.permissions.iter().find(|it| it.vhost == permission.vhost);
-        if there.is_none() || (!only_new && there != Some(permission)) {
+        let existing = lacks.permissions.iter().find(|it| it.vhost == permission.vhost);
+        if existing.is_none() || (!only_new && existing != Some(permission)) {
             lacking(permission.words(), permission.command(other));
         }
     }
     for topic in &has.topics {
-        let there =
+        let existing =
             lacks.topics.iter().find(|it| (&it.vhost, &it.exchange) == (&topic.vhost, &topic.exchange));
-        if there.is_none() || (!only_new && there != Some(topic)) {
+        if existing.is_none() || (!only_new && existing != Some(topic)) {
             lacking(topic.words(), topic.command(other));
         }
     }
-    let limits_there = limits(&lacks.user);
+    let other_limits = limits(&lacks.user);
     for (name, value) in limits(&has.user) {
-        let there = limits_there.get(name);
-        if there.is_none() || (!only_new && there != Some(&value)) {
+        let existing = other_limits.get(name);
+        if existing.is_none() || (!only_new && existing != Some(&value)) {
             let limit = quoted(&format!("{{\"{name}\": {value}}}"));
             let command = format!("rabbitmqctl set_user_limits {} {limit}", quoted(other));
             lacking(format!("the limit {name} = {value}"), command);
         }
     }
-    found
+    issues
 }
 
-fn differs(what: &str, command: String) -> PreflightIssue {
-    PreflightIssue::refused(format!("users that take turns must be alike: {what}")).with_fix(command)
+fn differs(difference: &str, command: String) -> PreflightIssue {
+    PreflightIssue::refused(format!("alternating users must be equivalent: {difference}")).with_fix(command)
 }
 
-/// What keeps a user from being the pattern for a temporary one.
+/// Checks that the user to copy for break-glass exists and is not too privileged.
 pub fn of_lent(name: &str, account: Option<&Account>) -> Option<PreflightIssue> {
     match account {
         None => of_user(name, None, ""),
         Some(account) if account.user.tags().contains(&ADMINISTRATOR) => Some(PreflightIssue::refused(
-            format!("`{name}` may make logins that outlive a grant: break-glass does not hand it out"),
+            format!("`{name}` can create logins that outlive a grant, so it is not allowed for break-glass"),
         )),
         Some(_) => None,
     }

@@ -15,7 +15,7 @@ use provider_sdk::{
 
 use crate::check_name;
 
-/// Where AMQP is spoken in the clear, and under TLS (IANA).
+/// The IANA ports for AMQP without and with TLS.
 const AMQP_PORTS: [u16; 2] = [5672, 5671];
 
 pub(super) static DESCRIPTION: Description = Description {
@@ -57,10 +57,10 @@ pub(super) static DESCRIPTION: Description = Description {
 pub struct Settings {
     pub network: Network,
     pub admin_user: String,
-    /// Where logins are tried.
+    /// The address at which logins are tested.
     pub amqp: Endpoint,
     pub vhost: String,
-    /// Stands before `/api` in the paths of the management API.
+    /// The prefix before `/api` in the paths of the management API.
     pub path_prefix: String,
     consumer_port: u16,
     is_in_the_clear: bool,
@@ -70,20 +70,20 @@ impl Settings {
     pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParamError> {
         let params = Params::read(given, &DESCRIPTION)?;
         let network = Network::read(params)?;
-        let named = |name| {
+        let checked_name = |name| {
             let text = params.required(name)?;
-            check_name(text).map_err(|reason| ParamError::invalid(name, reason))?;
+            check_name(text).map_err(|error| ParamError::invalid(name, error))?;
             Ok::<_, ParamError>(text.to_owned())
         };
         let path_prefix = params.text("path_prefix")?.unwrap_or_default().trim_matches('/');
         if !path_prefix.chars().all(|c| c.is_ascii_alphanumeric() || "-._~/".contains(c)) {
-            let reason = "it is a path, such as `/rabbitmq`: letters, digits, and `-._~/`";
+            let reason = "it must be a path such as `/rabbitmq`, with only letters, digits, and `-._~/`";
             return Err(ParamError::invalid("path_prefix", reason));
         }
         let port = params.port("amqp_port")?.unwrap_or(AMQP_PORTS[usize::from(network.tls.is_enabled())]);
         Ok(Self {
-            admin_user: named("admin_user")?,
-            vhost: named("vhost")?,
+            admin_user: checked_name("admin_user")?,
+            vhost: checked_name("vhost")?,
             amqp: Endpoint { host: network.servers[0].host.clone(), port },
             path_prefix: if path_prefix.is_empty() { String::new() } else { format!("/{path_prefix}") },
             consumer_port: params.port("consumer_port")?.unwrap_or(port),
@@ -92,20 +92,20 @@ impl Settings {
         })
     }
 
-    /// Where consumers connect.
+    /// Returns the address that consumers connect to.
     pub fn address(&self) -> Address {
         let address = self.network.address(DESCRIPTION.name, Some(&self.vhost));
         Address { port: Some(self.consumer_port), ..address }
     }
 
-    /// Where consumers connect, and the TLS settings for that address; `None` if that is the server itself.
+    /// Returns the consumers' address and its TLS settings, or `None` if consumers connect to the server itself.
     pub fn for_consumers(&self) -> Option<(Endpoint, Tls)> {
-        let there = Endpoint { host: self.address().host.unwrap_or_default(), port: self.consumer_port };
+        let consumer = Endpoint { host: self.address().host.unwrap_or_default(), port: self.consumer_port };
         let mut tls = self.network.tls.clone();
-        if !tls.is_enabled() && !self.is_in_the_clear && !is_loopback(&there.host) {
+        if !tls.is_enabled() && !self.is_in_the_clear && !is_loopback(&consumer.host) {
             tls.mode = TlsMode::VerifyFull;
         }
-        (there != self.amqp).then_some((there, tls))
+        (consumer != self.amqp).then_some((consumer, tls))
     }
 
     pub fn server(&self) -> Address {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_virtual_host_that_no_path_can_name_is_refused() {
+    fn a_virtual_host_that_is_not_a_valid_path_segment_is_refused() {
         assert_eq!(parse(&[]).unwrap().address().database.as_deref(), Some("/"));
         assert!(parse(&[("vhost", "..")]).is_err());
     }

@@ -1,4 +1,4 @@
-//! What a RabbitMQ user may read and write, and what its open channels have done with that.
+//! Reports what a RabbitMQ user may read and write, and the message counts of its open channels.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub async fn granted(api: &Api, user: &str) -> Result<BTreeSet<Right>, Fault> {
     Ok(permissions.iter().flat_map(|it| all.map(|action| right(it, action))).flatten().collect())
 }
 
-/// A user has one pattern for each action in a virtual host, so each message is a use of that.
+/// A user has one pattern per action in a virtual host, so each message counts as a use of that pattern.
 pub async fn used(api: &Api, user: &str) -> Result<Usage, Fault> {
     let mut channels = match api.channels().await {
         Err(fault) if fault.class == FailureClass::RejectedByTarget => {

@@ -13,7 +13,7 @@ use tokio::{
     net::TcpStream,
 };
 
-/// Bytes that are taken from the network at a time.
+/// Maximum number of bytes per read from the socket.
 const PART: usize = 4096;
 
 pub struct Wire {
@@ -33,7 +33,7 @@ impl Wire {
         Ok(Self { stream, tls })
     }
 
-    /// Sends bytes; under TLS they wait for the end of its handshake, which [`Self::read_exact`] brings about.
+    /// Sends bytes. With TLS, they are buffered until [`Self::read_exact`] completes the handshake.
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.tls {
             None => self.stream.write_all(bytes).await,
@@ -65,20 +65,20 @@ impl Wire {
 }
 
 async fn flush(tls: &mut ClientConnection, stream: &mut TcpStream) -> io::Result<()> {
-    let mut sealed = Vec::new();
+    let mut encrypted = Vec::new();
     while tls.wants_write() {
-        tls.write_tls(&mut sealed)?;
+        tls.write_tls(&mut encrypted)?;
     }
-    stream.write_all(&sealed).await
+    stream.write_all(&encrypted).await
 }
 
 async fn receive(tls: &mut ClientConnection, stream: &mut TcpStream) -> io::Result<()> {
-    let mut part = [0; PART];
-    let count = stream.read(&mut part).await?;
+    let mut buffer = [0; PART];
+    let count = stream.read(&mut buffer).await?;
     if count == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let mut rest = &part[..count];
+    let mut rest = &buffer[..count];
     while !rest.is_empty() {
         tls.read_tls(&mut rest)?;
         tls.process_new_packets().map_err(io::Error::other)?;
