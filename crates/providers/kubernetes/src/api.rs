@@ -1,4 +1,4 @@
-//! Calls to the API of Kubernetes, and what its answers mean.
+//! A client for the Kubernetes Secrets API.
 
 use std::collections::BTreeMap;
 
@@ -27,13 +27,12 @@ pub struct Api {
 }
 
 pub struct Present {
-    /// Changes with every write of anybody.
+    /// The `resourceVersion`, which changes with every write by any client.
     pub version: String,
-    /// Its keys that are text, as a JSON object.
+    /// The keys with UTF-8 values, as a JSON object.
     pub data: SecretString,
 }
 
-/// Whether a change is made, or only tried.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     Try,
@@ -53,7 +52,7 @@ struct Metadata {
     resource_version: String,
 }
 
-/// What Kubernetes says of a request that it refuses.
+/// The body of a Kubernetes error response.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Status {
@@ -87,12 +86,12 @@ impl Api {
         match reply.status {
             StatusCode::OK => {
                 let Secret { metadata, data } = reply.json()?;
-                let text = |coded: &SecretString| {
-                    let bytes = BASE64_STANDARD.decode(coded.expose_secret()).ok()?;
+                let text = |encoded: &SecretString| {
+                    let bytes = BASE64_STANDARD.decode(encoded.expose_secret()).ok()?;
                     String::from_utf8(bytes).ok().map(Value::from)
                 };
                 let data: Map<_, _> =
-                    data.iter().filter_map(|(name, coded)| Some((name.clone(), text(coded)?))).collect();
+                    data.iter().filter_map(|(name, encoded)| Some((name.clone(), text(encoded)?))).collect();
                 Ok(Some(Present {
                     version: metadata.resource_version,
                     data: Value::from(data).to_string().into(),
@@ -103,8 +102,8 @@ impl Api {
         }
     }
 
-    /// Makes the keys that are ours those of `bundle`, or takes them away. With `version`, only if nobody has changed the Secret
-    /// since.
+    /// Sets the keys that we manage to those of `bundle`, or removes them if it is `None`. With `version`, fails if the
+    /// Secret has changed since that version.
     pub async fn apply(
         &self,
         place: &Place<'_>,
@@ -125,9 +124,9 @@ impl Api {
             secret["data"] = data(bundle);
         }
         secret["metadata"] = metadata;
-        let try_only = if mode == Mode::Try { "&dryRun=All" } else { "" };
+        let dry_run = if mode == Mode::Try { "&dryRun=All" } else { "" };
         let force = self.force_conflicts;
-        let url = format!("{}?fieldManager={MANAGER}&force={force}{try_only}", place.url());
+        let url = format!("{}?fieldManager={MANAGER}&force={force}{dry_run}", place.url());
         let reply = self.call(Method::PATCH, &url, Some(&Zeroizing::new(secret.to_string()))).await?;
         if reply.status.is_success() { Ok(()) } else { Err(refused(&reply, bundle)) }
     }
@@ -145,7 +144,7 @@ impl Api {
     }
 }
 
-/// The bundle's keys, each under its own name.
+/// Encodes the bundle as the `data` of a Secret, with one key per field.
 fn data(bundle: &Bundle) -> Value {
     let Value::Object(fields) = json!(bundle) else { return Value::Null };
     let coded = |value: Value| match value.as_str() {
@@ -155,7 +154,7 @@ fn data(bundle: &Bundle) -> Value {
     fields.into_iter().map(|(name, value)| (name, Value::from(coded(value)))).collect()
 }
 
-/// Classifies a refusal. Admission webhooks may echo the request in it.
+/// Converts an error response to a fault. Secrets are redacted, because admission webhooks may echo the request.
 fn refused(reply: &Reply, bundle: Option<&Bundle>) -> Fault {
     let Status { message, details } = reply.json().unwrap_or_default();
     let conflicts: Vec<_> = details
@@ -166,7 +165,7 @@ fn refused(reply: &Reply, bundle: Option<&Bundle>) -> Fault {
         .collect();
     if !conflicts.is_empty() {
         return Fault::rejected(format!(
-            "somebody else writes these keys: {}; remove them there, or declare `force_conflicts: \"true\"` to take them over",
+            "another field manager owns these keys: {}; remove them there, or declare `force_conflicts: \"true\"` to take them over",
             conflicts.join(", ")
         ));
     }

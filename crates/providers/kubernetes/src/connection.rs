@@ -16,14 +16,14 @@ use zeroize::Zeroizing;
 
 use crate::kubeconfig;
 
-/// Where every pod finds its service account.
+/// Where Kubernetes mounts the pod's service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 #[derive(Debug)]
 pub struct Connection {
-    /// Without a slash at the end.
+    /// The URL, without a trailing slash.
     pub server: String,
-    /// In PEM; the system's where there are none.
+    /// CA certificates in PEM. `None` uses the system's trust store.
     pub authorities: Option<Vec<u8>>,
     pub identity: Identity,
 }
@@ -44,18 +44,18 @@ impl Connection {
     pub fn find(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, Fault> {
         match kubeconfig {
             Some(file) => kubeconfig::read(file, context)
-                .map_err(|why| Fault::unreachable(format!("`kubeconfig` `{}`: {why}", file.display()))),
+                .map_err(|error| Fault::unreachable(format!("`kubeconfig` `{}`: {error}", file.display()))),
             None => Self::of_pod(Path::new(SERVICE_ACCOUNT), |name| env::var(name).ok()),
         }
     }
 
-    fn of_pod(folder: &Path, variable: impl Fn(&str) -> Option<String>) -> Result<Self, Fault> {
+    fn of_pod(directory: &Path, variable: impl Fn(&str) -> Option<String>) -> Result<Self, Fault> {
         let (Some(host), Some(port)) =
             (variable("KUBERNETES_SERVICE_HOST"), variable("KUBERNETES_SERVICE_PORT"))
         else {
-            return Err(Fault::unreachable("this node runs in no pod of Kubernetes: say `kubeconfig`"));
+            return Err(Fault::unreachable("this node is not running in a Kubernetes pod: set `kubeconfig`"));
         };
-        let file = folder.join("ca.crt");
+        let file = directory.join("ca.crt");
         let authorities = fs::read(&file).map_err(|error| {
             Fault::unreachable(format!("the service account has no `{}`: {error}", file.display()))
         })?;
@@ -63,11 +63,10 @@ impl Connection {
         Ok(Self {
             server: format!("https://{host}:{port}"),
             authorities: Some(authorities),
-            identity: Identity::TokenFile(folder.join("token")),
+            identity: Identity::TokenFile(directory.join("token")),
         })
     }
 
-    /// How TLS is spoken with the cluster.
     pub fn client_config(&self) -> Result<ClientConfig, Fault> {
         let unusable = |what: &str| Fault::unreachable(format!("{what} is not in PEM"));
         let certificates = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
@@ -92,7 +91,7 @@ impl Connection {
             Identity::TokenFile(file) => {
                 let text = fs::read_to_string(file).map(Zeroizing::new);
                 let text = text.map_err(|error| {
-                    Fault::unreachable(format!("the token `{}`: {error}", file.display()))
+                    Fault::unreachable(format!("failed to read the token `{}`: {error}", file.display()))
                 })?;
                 Ok(Some(text.trim().into()))
             }
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_asks_as_its_service_account_whose_token_is_replaced() {
+    fn a_pod_uses_its_service_account_and_rereads_the_token() {
         let folder = tempfile::tempdir().unwrap();
         let at = |host: &'static str| {
             move |name: &str| match name {
@@ -118,7 +117,7 @@ mod tests {
             }
         };
         assert!(
-            Connection::of_pod(folder.path(), |_| None).unwrap_err().message.contains("say `kubeconfig`")
+            Connection::of_pod(folder.path(), |_| None).unwrap_err().message.contains("set `kubeconfig`")
         );
         assert!(Connection::of_pod(folder.path(), at("::1")).unwrap_err().message.contains("ca.crt"));
         fs::write(folder.path().join("ca.crt"), "").unwrap();

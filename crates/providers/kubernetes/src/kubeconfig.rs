@@ -1,12 +1,12 @@
 //! Reads server and credentials from a kubeconfig. Errors never quote its content.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use provider_sdk::http::check_url;
+use provider_sdk::http::{UrlError, check_url};
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::{Deserialize, de::IgnoredAny};
 use zeroize::Zeroizing;
@@ -75,109 +75,145 @@ struct User {
     impersonated: Option<IgnoredAny>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum KubeconfigError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("not a valid kubeconfig")]
+    Invalid,
+    #[error("not a valid kubeconfig at line {line}, column {column}{hint}")]
+    Syntax { line: u64, column: u64, hint: &'static str },
+    #[error("it has no `current-context`: set `context`")]
+    NoCurrentContext,
+    #[error("there is no context `{name}`: use one of {}", .available.join(", "))]
+    UnknownContext { name: String, available: Vec<String> },
+    #[error("there is no cluster `{0}`")]
+    UnknownCluster(String),
+    #[error("there is no user `{0}`")]
+    UnknownUser(String),
+    #[error("`{name}`: {error}")]
+    Entry { name: String, error: KubeconfigEntryError },
+}
+
+/// An error in one entry of `clusters` or `users`.
+#[derive(Debug, thiserror::Error)]
+pub enum KubeconfigEntryError {
+    #[error("`server`: {0}")]
+    ServerUrl(UrlError),
+    #[error("`{field}` is not supported: {advice}")]
+    Unsupported { field: &'static str, advice: &'static str },
+    #[error("there is no `client-key`")]
+    NoClientKey,
+    #[error("there is neither a token nor a client certificate")]
+    NoCredentials,
+    #[error("`{field}-data` is not base64")]
+    NotBase64 { field: &'static str },
+    #[error("`{field}` `{}`: {error}", .file.display())]
+    Unreadable { field: &'static str, file: PathBuf, error: io::Error },
+}
+
 /// Reads the named context, or else the current one.
-pub fn read(file: &Path, context: Option<&str>) -> Result<Connection, String> {
-    let text = fs::read_to_string(file).map(Zeroizing::new).map_err(|error| error.to_string())?;
+pub fn read(file: &Path, context: Option<&str>) -> Result<Connection, KubeconfigError> {
+    let text = fs::read_to_string(file).map(Zeroizing::new)?;
     let Kubeconfig { current_context, contexts, clusters, users } = parse(&text)?;
     let context = context.or(current_context.as_deref()).filter(|name| !name.is_empty());
-    let context = context.ok_or("it has no `current-context`: say `context`")?;
+    let context = context.ok_or(KubeconfigError::NoCurrentContext)?;
     let contexts = contexts.unwrap_or_default();
-    let known: Vec<_> = contexts.iter().map(|context| context.name.as_str()).collect();
-    let Some(place) = known.iter().position(|name| *name == context) else {
-        return Err(format!("there is no context `{context}`: use one of {}", known.join(", ")));
+    let Some(selected) = contexts.iter().find(|it| it.name == context) else {
+        let available = contexts.iter().map(|it| it.name.clone()).collect();
+        return Err(KubeconfigError::UnknownContext { name: context.to_owned(), available });
     };
-    let Context { cluster, user } = &contexts[place].context;
-    let found = clusters.into_iter().flatten().find(|it| it.name == *cluster);
-    let found = found.ok_or_else(|| format!("there is no cluster `{cluster}`"))?.cluster;
-    let asks = users.into_iter().flatten().find(|it| it.name == *user);
-    let asks = asks.ok_or_else(|| format!("there is no user `{user}`"))?.user.unwrap_or_default();
+    let Context { cluster: cluster_name, user: user_name } = &selected.context;
+    let cluster = clusters.into_iter().flatten().find(|it| it.name == *cluster_name);
+    let cluster = cluster.ok_or_else(|| KubeconfigError::UnknownCluster(cluster_name.clone()))?.cluster;
+    let user = users.into_iter().flatten().find(|it| it.name == *user_name);
+    let user = user.ok_or_else(|| KubeconfigError::UnknownUser(user_name.clone()))?.user.unwrap_or_default();
     // Paths are relative to the file.
-    let folder = file.parent().unwrap_or(Path::new(""));
-    let within = |name: &str, why: String| format!("`{name}`: {why}");
+    let directory = file.parent().unwrap_or(Path::new(""));
+    let in_entry = |name: &str, error| KubeconfigError::Entry { name: name.to_owned(), error };
     Ok(Connection {
-        authorities: found.authorities(folder).map_err(|why| within(cluster, why))?,
-        server: found.server.trim_end_matches('/').to_owned(),
-        identity: asks.identity(folder).map_err(|why| within(user, why))?,
+        authorities: cluster.authorities(directory).map_err(|error| in_entry(cluster_name, error))?,
+        server: cluster.server.trim_end_matches('/').to_owned(),
+        identity: user.identity(directory).map_err(|error| in_entry(user_name, error))?,
     })
 }
 
-fn parse(text: &str) -> Result<Kubeconfig, String> {
+fn parse(text: &str) -> Result<Kubeconfig, KubeconfigError> {
     let options = serde_saphyr::options! { with_snippet: false };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
         let Some(at) = error.location().filter(|at| at.line() > 0) else {
-            return "it is no kubeconfig".to_owned();
+            return KubeconfigError::Invalid;
         };
         let line = usize::try_from(at.line()).ok().and_then(|line| text.lines().nth(line.checked_sub(1)?));
         let indent = |line: &str| line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t');
         let hint = if line.is_some_and(indent) { ": indent it with spaces, not with tabs" } else { "" };
-        format!("it is no kubeconfig at line {}, column {}{hint}", at.line(), at.column())
+        KubeconfigError::Syntax { line: at.line(), column: at.column(), hint }
     })
 }
 
 impl Cluster {
-    fn authorities(&self, folder: &Path) -> Result<Option<Vec<u8>>, String> {
-        check_url(&self.server).map_err(|why| format!("`server`: {why}"))?;
-        let refused = [
+    fn authorities(&self, directory: &Path) -> Result<Option<Vec<u8>>, KubeconfigEntryError> {
+        check_url(&self.server).map_err(KubeconfigEntryError::ServerUrl)?;
+        let unsupported = [
             (self.insecure_skip_tls_verify, "insecure-skip-tls-verify", "give `certificate-authority`"),
             (self.tls_server_name.is_some(), "tls-server-name", "name the server as its certificate does"),
             (self.proxy_url.is_some(), "proxy-url", "the node has to reach the server itself"),
         ];
-        if let Some((_, name, next)) = refused.iter().find(|(is_given, ..)| *is_given) {
-            return Err(format!("`{name}` is not supported: {next}"));
+        if let Some(&(_, field, advice)) = unsupported.iter().find(|(is_given, ..)| *is_given) {
+            return Err(KubeconfigEntryError::Unsupported { field, advice });
         }
         let data = self.certificate_authority_data.as_deref();
-        content("certificate-authority", data, self.certificate_authority.as_deref(), folder)
+        content("certificate-authority", data, self.certificate_authority.as_deref(), directory)
             .map(|found| found.map(|found| found.to_vec()))
     }
 }
 
 impl User {
-    fn identity(self, folder: &Path) -> Result<Identity, String> {
-        let refused = [
+    fn identity(self, directory: &Path) -> Result<Identity, KubeconfigEntryError> {
+        let unsupported = [
             (self.exec.is_some(), "exec"),
             (self.auth_provider.is_some(), "auth-provider"),
             (self.username.is_some(), "username"),
             (self.impersonated.is_some(), "as"),
         ];
-        if let Some((_, name)) = refused.iter().find(|(is_given, _)| *is_given) {
-            return Err(format!(
-                "`{name}` is not supported: use a service account's `token` or `tokenFile`, or a client certificate"
-            ));
+        if let Some(&(_, field)) = unsupported.iter().find(|(is_given, _)| *is_given) {
+            let advice = "use a service account's `token` or `tokenFile`, or a client certificate";
+            return Err(KubeconfigEntryError::Unsupported { field, advice });
         }
-        // As kubectl has it, the file comes before the text.
+        // As in kubectl, `tokenFile` takes precedence over `token`.
         if let Some(file) = self.token_file {
-            return Ok(Identity::TokenFile(folder.join(file)));
+            return Ok(Identity::TokenFile(directory.join(file)));
         }
         if let Some(token) = self.token {
             return Ok(Identity::Token(token));
         }
         let chain = self.client_certificate_data.as_deref();
-        let chain = content("client-certificate", chain, self.client_certificate.as_deref(), folder)?;
+        let chain = content("client-certificate", chain, self.client_certificate.as_deref(), directory)?;
         let key = self.client_key_data.as_ref().map(|key| key.expose_secret());
-        let key = content("client-key", key, self.client_key.as_deref(), folder)?;
+        let key = content("client-key", key, self.client_key.as_deref(), directory)?;
         match (chain, key) {
             (Some(chain), Some(key)) => Ok(Identity::Certificate { chain: chain.to_vec(), key }),
-            (Some(_), None) => Err("there is no `client-key`".to_owned()),
-            (None, _) => Err("there is neither a token nor a client certificate".to_owned()),
+            (Some(_), None) => Err(KubeconfigEntryError::NoClientKey),
+            (None, _) => Err(KubeconfigEntryError::NoCredentials),
         }
     }
 }
 
 /// Returns inline data, or the content of the referenced file.
 fn content(
-    name: &str,
+    field: &'static str,
     data: Option<&str>,
     file: Option<&Path>,
-    folder: &Path,
-) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+    directory: &Path,
+) -> Result<Option<Zeroizing<Vec<u8>>>, KubeconfigEntryError> {
     if let Some(data) = data.filter(|data| !data.is_empty()) {
         let data = Zeroizing::new(data.split_whitespace().collect::<String>());
         let read = BASE64_STANDARD.decode(data.as_bytes());
-        return read.map(|read| Some(read.into())).map_err(|_| format!("`{name}-data` is not base64"));
+        return read.map(|read| Some(read.into())).map_err(|_| KubeconfigEntryError::NotBase64 { field });
     }
     let Some(file) = file.filter(|file| !file.as_os_str().is_empty()) else { return Ok(None) };
-    let file = folder.join(file);
-    let read = fs::read(&file).map_err(|error| format!("`{name}` `{}`: {error}", file.display()))?;
+    let file = directory.join(file);
+    let read = fs::read(&file).map_err(|error| KubeconfigEntryError::Unreadable { field, file, error })?;
     Ok(Some(read.into()))
 }
 
@@ -221,7 +257,7 @@ users:
         fs::create_dir(folder.path().join("pki")).unwrap();
         fs::write(folder.path().join("pki/ca.crt"), "authority").unwrap();
         fs::write(folder.path().join("config"), text).unwrap();
-        read(&folder.path().join("config"), context)
+        read(&folder.path().join("config"), context).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -253,12 +289,12 @@ users:
     }
 
     #[test]
-    fn what_cannot_be_used_is_named_and_shows_no_secret() {
+    fn errors_name_the_problem_and_contain_no_secret() {
         let changed = |from: &str, to: &str| {
             assert!(TWO.contains(from), "{from}");
             read_text(&TWO.replace(from, to), Some("prod")).unwrap_err()
         };
-        for (from, to, said) in [
+        for (from, to, expected) in [
             ("tokenFile: ../robot.token", "exec: {command: aws}", "`exec` is not supported"),
             ("tokenFile: ../robot.token", "auth-provider: {name: gcp}", "`auth-provider` is not supported"),
             (
@@ -272,16 +308,16 @@ users:
                 "give `certificate-authority`",
             ),
             ("pki/ca.crt", "pki/none.crt", "none.crt`: No such file"),
-            ("https://prod.example.com", "http://prod.example.com", "`http` is for a loopback host alone"),
+            ("https://prod.example.com", "http://prod.example.com", "`prod`: `server`: "),
             ("    tokenFile", "\ttokenFile", "spaces, not with tabs"),
             ("user: robot", "user: nobody", "there is no user `nobody`"),
-            ("token: hunter2", "token: [hunter2", "it is no kubeconfig at line"),
+            ("token: hunter2", "token: [hunter2", "not a valid kubeconfig at line"),
         ] {
             let error = changed(from, to);
-            assert!(error.contains(said) && !error.contains("hunter2"), "{to}: {error}");
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{to}: {error}");
         }
         assert!(read_text("", None).is_err());
         let unset = read_text(&TWO.replace("current-context: 'dev'", "current-context: \"\""), None);
-        assert_eq!(unset.unwrap_err(), "it has no `current-context`: say `context`");
+        assert_eq!(unset.unwrap_err(), "it has no `current-context`: set `context`");
     }
 }

@@ -1,8 +1,8 @@
-//! Secrets of Kubernetes, written by server-side apply: Kubernetes itself keeps the keys of others, and refuses to change a key
-//! that somebody else has written since.
+//! A store for Kubernetes Secrets. It writes with server-side apply, so Kubernetes preserves the keys of other field
+//! managers, and rejects a change to a key that another manager has since written.
 //!
-//! Applications mount all that a Secret holds, so a staged bundle has no place in it. It waits in the cluster alone, and `stage`
-//! has Kubernetes try the very change that `promote` will make.
+//! Applications mount every key of a Secret, so a staged bundle cannot be kept there. It stays in the Revolve cluster,
+//! and `stage` does a dry run of the change that `promote` will make.
 
 mod api;
 mod connection;
@@ -15,8 +15,8 @@ use model::resource::store::Store as Declared;
 use provider_sdk::{
     Fault, NodeSettings,
     bundle::Bundle,
-    params::{Description, ParamError},
-    store::{Store, StoreKind, StoredSecret, refused},
+    params::{AccessError, Description, ParamError},
+    store::{SecretPathError, Store, StoreKind, StoredSecret, refused},
 };
 use secrecy::SecretString;
 use settings::{DESCRIPTION, Settings};
@@ -37,19 +37,19 @@ impl StoreKind for KubernetesSecret {
         true
     }
 
-    fn check_path(&self, path: &str) -> Result<(), String> {
+    fn check_path(&self, path: &str) -> Result<(), SecretPathError> {
         Place::parse(path).map(drop)
     }
 
-    /// Without a kubeconfig it is the cluster of the nodes.
+    /// Without a kubeconfig, the Secret is in the Kubernetes cluster that the nodes run in.
     fn place(&self, store: &Declared, path: &str) -> Option<String> {
         let Settings { kubeconfig, context, .. } = Settings::parse(&store.params).ok()?;
         let kubeconfig = kubeconfig.unwrap_or_default();
         Some(format!("{} {} {path}", kubeconfig.display(), context.unwrap_or_default()))
     }
 
-    fn check_access(&self, _: &SecretString) -> Result<(), String> {
-        Err("it has no access of its own: name a `kubeconfig`, or run the nodes in the cluster".to_owned())
+    fn check_access(&self, _: &SecretString) -> Result<(), AccessError> {
+        Err(AccessError::NotAccepted { advice: "name a `kubeconfig`, or run the nodes in the cluster" })
     }
 
     async fn connect(
@@ -71,7 +71,7 @@ struct Place<'a> {
 }
 
 impl<'a> Place<'a> {
-    fn parse(path: &'a str) -> Result<Self, String> {
+    fn parse(path: &'a str) -> Result<Self, SecretPathError> {
         let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         let is_label = |text: &str| {
             text.starts_with(is_plain)
@@ -87,7 +87,10 @@ impl<'a> Place<'a> {
             {
                 Ok(Self { namespace, name })
             }
-            _ => Err(format!("`{path}` is not `namespace/name` of a Secret: a-z, 0-9 and - are allowed")),
+            _ => Err(SecretPathError::malformed(
+                path,
+                "`namespace/name` of a Secret: a-z, 0-9 and - are allowed",
+            )),
         }
     }
 
@@ -100,10 +103,12 @@ struct Cluster(Api);
 
 impl Cluster {
     async fn put(&self, path: &str, bundle: &Bundle, mode: Mode) -> Result<(), Fault> {
-        let place = Place::parse(path).map_err(Fault::permanent)?;
-        let now = self.0.read(&place).await?;
-        let bundle = bundle.keeping_address_of(now.as_ref().map(|now| &now.data))?;
-        self.0.apply(&place, Some(&bundle), now.as_ref().map(|now| now.version.as_str()), mode).await
+        let secret = Place::parse(path).map_err(Fault::permanent)?;
+        let existing = self.0.read(&secret).await?;
+        let bundle = bundle.keeping_address_of(existing.as_ref().map(|existing| &existing.data))?;
+        self.0
+            .apply(&secret, Some(&bundle), existing.as_ref().map(|existing| existing.version.as_str()), mode)
+            .await
     }
 }
 
@@ -118,19 +123,19 @@ impl Store for Cluster {
     }
 
     async fn read(&self, path: &str) -> Result<Option<StoredSecret>, Fault> {
-        let place = Place::parse(path).map_err(Fault::permanent)?;
-        let now = self.0.read(&place).await?;
-        Ok(Some(now.map_or_else(
+        let secret = Place::parse(path).map_err(Fault::permanent)?;
+        let existing = self.0.read(&secret).await?;
+        Ok(Some(existing.map_or_else(
             || StoredSecret { data: None, mark: String::new() },
-            |now| StoredSecret { data: Some(now.data), mark: now.version },
+            |existing| StoredSecret { data: Some(existing.data), mark: existing.version },
         )))
     }
 
-    async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        let place = Place::parse(path).map_err(Fault::permanent)?;
-        let version = held.data.as_ref().map(|_| held.mark.as_str());
-        let bundle = bundle.keeping_address_of(held.data.as_ref())?;
-        self.0.apply(&place, Some(&bundle), version, Mode::Make).await
+    async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        let secret = Place::parse(path).map_err(Fault::permanent)?;
+        let version = stored.data.as_ref().map(|_| stored.mark.as_str());
+        let bundle = bundle.keeping_address_of(stored.data.as_ref())?;
+        self.0.apply(&secret, Some(&bundle), version, Mode::Make).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
@@ -138,12 +143,14 @@ impl Store for Cluster {
     }
 
     async fn restore(&self, path: &str, candidate: &Bundle, current: Option<&Bundle>) -> Result<(), Fault> {
-        let place = Place::parse(path).map_err(Fault::permanent)?;
-        let now = self.0.read(&place).await?;
-        // Anything else was never replaced by the candidate, or has replaced it.
-        let Some(now) = now.filter(|now| candidate.same_login(&now.data)) else { return Ok(()) };
-        let current = current.map(|current| current.keeping_address_of(Some(&now.data))).transpose()?;
-        self.0.apply(&place, current.as_ref(), Some(&now.version), Mode::Make).await
+        let secret = Place::parse(path).map_err(Fault::permanent)?;
+        let existing = self.0.read(&secret).await?;
+        // Any other value was either never replaced by the candidate, or was written after it.
+        let Some(existing) = existing.filter(|existing| candidate.same_login(&existing.data)) else {
+            return Ok(());
+        };
+        let current = current.map(|current| current.keeping_address_of(Some(&existing.data))).transpose()?;
+        self.0.apply(&secret, current.as_ref(), Some(&existing.version), Mode::Make).await
     }
 }
 

@@ -39,7 +39,7 @@ impl Settings {
         let params = Params::read(given, &DESCRIPTION)?;
         let (kubeconfig, context) = (params.text("kubeconfig")?, params.text("context")?);
         if context.is_some() && kubeconfig.is_none() {
-            return Err(ParamError::invalid("context", "it is one of a `kubeconfig`: name that too"));
+            return Err(ParamError::invalid("context", "it requires `kubeconfig`"));
         }
         Ok(Self {
             kubeconfig: kubeconfig.map(PathBuf::from),
