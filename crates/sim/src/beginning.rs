@@ -20,26 +20,25 @@ use crate::{
     world::{BEGINS_WITHIN, LOOK_EVERY, World},
 };
 
-/// Short, so that followers that were away are sent snapshots.
+/// Short, so that followers that were down need a snapshot.
 const SHORT: Retention = Retention { snapshot_every: 80, kept_entries: 30, kept_bytes: u64::MAX };
-/// The whole log: a fresh node replays every past membership.
+/// Keeps the whole log, so that a new node replays every past membership.
 const WHOLE: Retention = Retention { snapshot_every: 10_000, kept_entries: 10_000, kept_bytes: u64::MAX };
 
-/// How a cluster came to be.
+/// How the cluster is bootstrapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartState {
-    /// It was formed of all founders at once.
+    /// All founders form it at once.
     Together,
-    /// The first founder formed it alone, and the others came later.
+    /// The first founder forms it alone, and the others join later.
     Grown,
-    /// It was formed of all founders, and all but the first then lost their votes for a while.
+    /// All founders form it, and then all but the first are temporarily demoted to learners.
     Shrunk,
-    /// The first founder began with a state that was put back, and the others came later.
+    /// The first founder starts from a restored state, and the others join later.
     Restored,
 }
 
 impl StartState {
-    /// One that a seed chooses.
     pub(crate) fn choose(mut chance: Chance) -> Self {
         match chance.number(0..=9) {
             0..=5 => Self::Together,
@@ -49,7 +48,6 @@ impl StartState {
         }
     }
 
-    /// How much log its nodes keep.
     pub(crate) const fn retention(self) -> Retention {
         match self {
             Self::Together => SHORT,
@@ -57,7 +55,7 @@ impl StartState {
         }
     }
 
-    /// Starts the nodes, forms the cluster and declares what every world begins with. `None` when that was not done in time.
+    /// Starts the nodes, forms the cluster and declares the initial resources. Returns `None` on timeout.
     pub(crate) async fn make(self, world: &World, operator: &mut Client, chance: &mut Chance) -> Option<()> {
         world.trace.line(format_args!("{self:?}"));
         let alone = BTreeSet::from([world.members.first()?.id]);
@@ -108,12 +106,12 @@ impl StartState {
     }
 }
 
-/// Only `alone` vote; the leader promotes the others again.
+/// Demotes all voters except `alone`. The leader promotes them again later.
 async fn shrink(world: &World, first: &Node, alone: &BTreeSet<NodeId>) -> Option<()> {
     while first.voters() != *alone || !first.progress().is_leader {
         in_time()?;
         if let Some(leader) = crate::faults::leader(world) {
-            // What fails is tried again.
+            // Failures are retried.
             drop(leader.change_voters(alone).await);
         }
         time::sleep(LOOK_EVERY).await;

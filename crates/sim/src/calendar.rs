@@ -1,4 +1,4 @@
-//! A planner who gives schedules windows and declares freezes, while everything else goes on.
+//! A client that adds windows to schedules and declares freezes during the run.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(crate) async fn run(world: Arc<World>, mut planner: Client) {
     }
 }
 
-/// An instant as a freeze takes it: in UTC, to the second.
+/// Formats a time for a freeze: in UTC, to the second.
 pub(crate) fn written(at: Time) -> String {
     at.to_string()[.."2027-01-15T08:00:00".len()].to_owned()
 }

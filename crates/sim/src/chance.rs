@@ -1,5 +1,4 @@
-//! Random numbers from the seed. Each user has a stream of its own, so that one more draw here does not change
-//! everything there.
+//! Seeded random numbers. Each component has its own stream, so that an extra draw in one does not affect the others.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -17,17 +16,17 @@ impl Chance {
         self.0.random_range(range)
     }
 
-    /// Yes, so many times of a thousand.
+    /// Returns true with a probability of `share` in 1,000.
     pub(crate) fn permille(&mut self, share: u64) -> bool {
         self.0.random_range(0..1_000) < share
     }
 
-    /// A number of milliseconds.
+    /// Returns a random duration from a range of milliseconds.
     pub(crate) fn millis(&mut self, range: RangeInclusive<u64>) -> Duration {
         Duration::from_millis(self.number(range))
     }
 
-    /// One of several, if there are any.
+    /// Returns a random element, or `None` if the slice is empty.
     pub(crate) fn one_of<'a, T>(&mut self, all: &'a [T]) -> Option<&'a T> {
         if all.is_empty() { None } else { all.get(self.0.random_range(0..all.len())) }
     }

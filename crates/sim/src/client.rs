@@ -23,14 +23,14 @@ use crate::{
     chance::Chance, check::Checker, member::any_node, secrets::login, setup, trace::Trace, world::World,
 };
 
-/// Holders of credentials open sessions with what they have.
+/// Opens sessions at the target, as the users of the credentials would.
 fn log_in(world: &World, state: &State) {
     for (user, secret) in state.versions().values().filter_map(login) {
         world.target.open_session(&user, secret);
     }
 }
 
-/// A client with a name of its own.
+/// A client with a unique name.
 pub(crate) struct Client {
     pub(crate) number: u64,
     pub(crate) chance: Chance,
@@ -40,13 +40,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Asks for this and that until faults end.
+    /// Sends random requests until faults end.
     pub(crate) async fn run(mut self, world: Arc<World>) {
         let mut node = None;
         while !world.is_quiet() {
             let pause = self.chance.millis(50..=1_500);
             time::sleep(pause).await;
-            // Most stay with the node they know: that is how one comes to ask a leader that has been replaced.
+            // Usually keep the same node, so that some requests reach a deposed leader.
             if self.chance.permille(300) || node.as_ref().is_none_or(Node::is_dead) {
                 node = any_node(&world.members, &mut self.chance);
             }
@@ -61,7 +61,7 @@ impl Client {
         }
     }
 
-    /// Proposes a command in a name that is used for it alone. `true` when it was done.
+    /// Proposes a command under a unique actor name. Returns whether it succeeded.
     pub(crate) async fn ask(&mut self, node: &Node, command: Command) -> bool {
         self.asked += 1;
         let actor = format!("client-{}-{}", self.number, self.asked);
@@ -127,7 +127,7 @@ impl Client {
         .into()
     }
 
-    /// A credential that there was not before, or a schedule that is changed.
+    /// Declares a new credential or changes a schedule.
     fn declare_more(&mut self, state: &State) -> Option<Command> {
         let number = self.chance.number(0..=5);
         let name = setup::credential_name(number);
@@ -203,7 +203,7 @@ impl Client {
             .then(|| PauseSchedule { name, reason: "a freeze".into(), until: None }.into())
     }
 
-    /// Takes a rotation back, or lets one go on that was given up.
+    /// Aborts a rotation, or resumes a quarantined one.
     fn meddle(&mut self, state: &State) -> Option<Command> {
         let open: Vec<_> = state
             .open_jobs()

@@ -13,14 +13,14 @@ use futures::future::BoxFuture;
 use model::time::Time;
 use server::reconcile::runtime::Runtime;
 
-/// When every world begins.
+/// The start time of every run.
 pub(crate) const START: Time = Time(1_800_000_000_000);
 
 pub(crate) fn truth() -> Time {
     Time(START.0 + u64::try_from(time::elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// How wrong a node's clock is, in milliseconds. It outlives the node's crashes. Clones are the same.
+/// A shared handle to a node's clock offset, in milliseconds. It survives the node's crashes.
 #[derive(Clone, Default)]
 pub(crate) struct Skew(Arc<AtomicI64>);
 
@@ -29,7 +29,7 @@ impl Skew {
         self.0.store(millis, Ordering::Relaxed);
     }
 
-    /// What the node takes the time to be.
+    /// Returns the time on the node's clock.
     pub(crate) fn now(&self) -> Time {
         Time(truth().0.saturating_add_signed(self.0.load(Ordering::Relaxed)))
     }

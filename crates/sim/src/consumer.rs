@@ -1,5 +1,5 @@
-//! A simulated consumer: takes events from whichever node answers, and answers for them through the commands that the
-//! feed service uses.
+//! A simulated consumer. It fetches events from any available node, and acknowledges them with the same commands as the
+//! feed service.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,9 +27,9 @@ pub(crate) struct Consumer {
     pub(crate) away: Arc<AtomicBool>,
     pub(crate) chance: Chance,
     pub(crate) checker: Checker,
-    /// The last revision it was handed; `None` before it knows where it begins.
+    /// The last revision delivered to it. `None` until it knows its starting revision.
     pub(crate) cursor: Option<u64>,
-    /// What it has not yet said it enforced.
+    /// The revisions that it has not yet acknowledged as enforced.
     pub(crate) open: BTreeSet<u64>,
 }
 
@@ -64,7 +64,7 @@ impl Consumer {
         self.say(node, Receipt::Received, ranges).await;
     }
 
-    /// Says of some events, in any order, that they are enforced, and now and then that one could not be.
+    /// Acknowledges some events as enforced, in random order, and occasionally reports one as failed.
     async fn answer(&mut self, node: &Node) {
         let chosen: Vec<u64> = self.open.iter().copied().filter(|_| self.chance.permille(600)).collect();
         if chosen.is_empty() {
@@ -111,7 +111,7 @@ impl Consumer {
 /// How long a consumer may stay away.
 pub(crate) const AWAY: std::ops::RangeInclusive<u64> = 2_000..=30_000;
 
-/// A consumer leaves for a while.
+/// Takes a consumer offline for `pause`.
 pub(crate) fn leave(away: &Arc<AtomicBool>, pause: Duration) {
     away.store(true, Ordering::Relaxed);
     let away = Arc::clone(away);

@@ -20,7 +20,7 @@ use crate::{
     target::{Caller, Target},
 };
 
-/// What one incarnation of a node can do.
+/// Executes the steps of one run of a node.
 pub(crate) struct SimExecutor {
     pub(crate) node: Node,
     pub(crate) target: Target,

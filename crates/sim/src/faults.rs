@@ -1,4 +1,4 @@
-//! Faults, drawn from the seed: at most a few at a time, each of which passes by itself.
+//! Faults drawn from the seed. At most a few are active at once, and each heals by itself.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -14,10 +14,10 @@ use crate::{
     world::World,
 };
 
-/// How long the moment for a fault is waited for.
+/// How long a fault waits for its trigger.
 const WATCHED: Duration = Duration::from_secs(5);
 
-/// Makes faults until the world becomes quiet.
+/// Injects faults until the fault phase ends.
 pub(crate) async fn run(world: Arc<World>, mut chance: Chance) {
     loop {
         let pause = chance.millis(300..=4_000);
@@ -72,7 +72,7 @@ async fn lose_disk(world: &Arc<World>, chance: &mut Chance) {
     member.lose_disk();
     member.start().await;
     for _ in 0..chance.number(0..=3) {
-        // Its log names it with the disk that it had, or does not name it.
+        // Its log lists it with its old disk, or not at all.
         let is_on_its_way = || {
             let seen = member.node().map(|node| node.membership()).unwrap_or_default();
             !seen.members.is_empty() && seen.storages.get(&member.id) != Some(&member.disk.storage())
@@ -92,7 +92,7 @@ async fn lose_disk(world: &Arc<World>, chance: &mut Chance) {
     }
 }
 
-/// The power of all nodes fails.
+/// All nodes lose power.
 fn crash_all(world: &Arc<World>, chance: &mut Chance) {
     world.count("power-loss-of-all");
     for place in 0..world.members.len() {
@@ -110,7 +110,7 @@ async fn crash_all_after_an_answer(world: &Arc<World>, chance: &mut Chance) {
     }
 }
 
-/// The power of a node fails just when it has come to another term, which it may have voted in; it is soon back.
+/// A node loses power right after it enters a new term, in which it may have voted. It restarts soon.
 async fn crash_after_a_vote(world: &Arc<World>, chance: &mut Chance) {
     if let Some(leader) = leader(world).filter(|_| chance.permille(700)) {
         let place = world.members.iter().position(|member| member.id == leader.id());
@@ -132,7 +132,7 @@ fn fail(world: &Arc<World>, chance: &mut Chance, place: usize, away_ms: std::ops
     start_later(world, place, chance.millis(away_ms));
 }
 
-/// Looks whenever something was acknowledged or a term has begun, for a few seconds and not after faults have ended.
+/// Rechecks `holds` after each acknowledged write and each new term. Gives up after a few seconds, or when faults end.
 async fn wait_until(world: &World, holds: impl Fn() -> bool + Sync) -> bool {
     let looking = async {
         while !holds() && !world.is_quiet() {
@@ -172,7 +172,7 @@ fn isolate(world: &Arc<World>, chance: &mut Chance) {
     relink(world, chance, &links, Link { cut: true, ..Link::default() });
 }
 
-/// The nodes fall into two groups.
+/// Partitions the nodes into two groups.
 fn split(world: &Arc<World>, chance: &mut Chance) {
     world.count("partition");
     let one: BTreeSet<NodeId> =
@@ -182,7 +182,7 @@ fn split(world: &Arc<World>, chance: &mut Chance) {
     relink(world, chance, &links, Link { cut: true, ..Link::default() });
 }
 
-/// Messages are lost, late and repeated, everywhere.
+/// Drops, delays and duplicates messages on all links.
 fn worsen(world: &Arc<World>, chance: &mut Chance) {
     world.count("bad-network");
     let share = |chance: &mut Chance, most: u64| u32::try_from(chance.number(0..=most)).unwrap_or_default();
@@ -212,7 +212,8 @@ fn relink(world: &Arc<World>, chance: &mut Chance, links: &[(NodeId, NodeId)], l
     });
 }
 
-/// How far the clock that a node trusts may be off: it follows no greater jump, and a majority shares its time within a second.
+/// The maximum error of a clock that a node trusts. A node follows no larger jump, and a majority agrees within a
+/// second.
 const FURTHEST_CLOCK: u64 = 500;
 
 fn jump(world: &Arc<World>, chance: &mut Chance) {
@@ -273,7 +274,7 @@ fn consumer_away(world: &Arc<World>, chance: &mut Chance) {
     leave(away, chance.millis(AWAY));
 }
 
-/// A change of the voters begins, and the leader crashes in its midst.
+/// Starts a change of the voters, and crashes the leader during it.
 async fn interrupt_a_change(world: &Arc<World>, chance: &mut Chance) {
     match chance.number(0..=2) {
         0 => admit(world),
@@ -283,7 +284,7 @@ async fn interrupt_a_change(world: &Arc<World>, chance: &mut Chance) {
     crash_in_a_change(world, chance).await;
 }
 
-/// One voter fewer, or all members voters again.
+/// Demotes one voter, or promotes all members again.
 fn change_membership(world: &Arc<World>, chance: &mut Chance) {
     let Some(leader) = leader(world).filter(|_| !misses_a_disk(world)) else { return };
     world.count("membership-change");
@@ -310,7 +311,7 @@ async fn hand_over(world: &Arc<World>, chance: &mut Chance) {
     }
 }
 
-/// A node that says it leads.
+/// Returns a node that believes it is the leader.
 pub(crate) fn leader(world: &World) -> Option<Node> {
     world.members.iter().filter_map(Member::node).find(|node| node.progress().is_leader)
 }

@@ -1,4 +1,4 @@
-//! Jobs of a consumer: each starts, sends heartbeats, and ends or dies without a word.
+//! Simulated consumer jobs. Each starts, sends heartbeats, and then either finishes or dies silently.
 
 use std::sync::Arc;
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(world: Arc<World>, runner: u64, mut chance: Chance) {
     }
 }
 
-/// Whether it is known to be done.
+/// Returns whether the command is known to have succeeded.
 async fn say(world: &World, chance: &mut Chance, command: Command) -> bool {
     let Some(node) = any_node(&world.members, chance) else { return false };
     matches!(node.propose(setup::CONSUMERS[0].to_owned(), command).await, Ok(Ok(_)))

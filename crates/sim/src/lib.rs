@@ -1,6 +1,6 @@
-//! Whole clusters in virtual time: the real model, state machine, raft core and reconcilers, with simulated disks,
-//! network, clocks, target, store and consumers, under faults drawn from a seed. It refuses every source of order but
-//! the seed: a seed gives the same trace, byte for byte.
+//! Deterministic simulation of whole clusters in virtual time. It runs the real model, state machine, Raft core and
+//! reconcilers against simulated disks, network, clocks, target, store and consumers, and injects faults drawn from a
+//! seed. The seed is the only source of ordering, so the same seed gives the same trace, byte for byte.
 
 mod beginning;
 mod calendar;

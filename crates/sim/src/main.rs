@@ -18,7 +18,7 @@ use sim::{EXTENDED_FROM, Invariant, Report, Tally};
 /// How often progress is printed.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
-/// Runs whole clusters in virtual time, one world for each seed, and holds them against their promises.
+/// Simulates whole clusters in virtual time, one world for each seed, and checks their invariants.
 #[derive(Parser)]
 #[command(name = "sim", bin_name = "cargo xtask sim")]
 struct Options {
@@ -86,7 +86,7 @@ fn show(report: &Report, whole: bool) {
     }
 }
 
-/// What all worlds came to.
+/// The totals of all runs.
 #[derive(Default)]
 struct Total {
     seeds: u64,

@@ -1,4 +1,4 @@
-//! A simulated machine: a disk, a clock, and the current run of its node with the reconcilers.
+//! A simulated host: a disk, a clock, and the current run of its node with the reconcilers.
 
 use std::{
     collections::BTreeSet,
@@ -39,7 +39,7 @@ use crate::{
     trace::{Trace, lock},
 };
 
-/// Longer than a node's own, for a simulation spends most of its time on heartbeats.
+/// Longer than the production timing, because a simulation spends most of its time on heartbeats.
 const TIMING: Timing = Timing {
     heartbeat: Duration::from_millis(400),
     election_min: Duration::from_millis(1_200),
@@ -47,10 +47,10 @@ const TIMING: Timing = Timing {
 };
 /// Wait before a node that cannot announce itself tries again.
 const ANNOUNCE_AGAIN: Duration = Duration::from_millis(200);
-/// Most steps of one node at one time.
+/// The maximum number of concurrent steps on one node.
 const CONCURRENT_STEPS: usize = 4;
 
-/// What all places share.
+/// The state shared by all hosts.
 #[derive(Clone)]
 pub(crate) struct Surroundings {
     pub(crate) network: Network,
@@ -60,7 +60,7 @@ pub(crate) struct Surroundings {
     pub(crate) trace: Trace,
 }
 
-/// One place in the cluster.
+/// One host of the cluster.
 pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) disk: Disk,
@@ -168,13 +168,13 @@ async fn announce(node: Node) {
     }
 }
 
-/// One that a seed chooses among those that run.
+/// Returns a random running node.
 pub(crate) fn any_node(members: &[Member], chance: &mut Chance) -> Option<Node> {
     let running: Vec<Node> = members.iter().filter_map(Member::node).collect();
     chance.one_of(&running).cloned()
 }
 
-/// A simulated node's part in the cluster.
+/// Gives the reconcilers access to a simulated node.
 struct Voice {
     node: Node,
     skew: Skew,

@@ -20,7 +20,7 @@ use crate::{
     target::{Answer, Caller, Request, SEVERAL, Target},
 };
 
-/// What the steps of one attempt act with.
+/// The simulated tools for one attempt.
 #[derive(Clone)]
 pub(crate) struct SimTools {
     pub(crate) target: Target,

@@ -20,7 +20,7 @@ const WORKERS: u64 = 2;
 /// How much longer than [`SILENCE`] a node waits before it calls a change lost.
 const MARGIN: Duration = Duration::from_millis(500);
 
-/// The workers of the network. Clones are the same.
+/// A shared handle to the network's workers.
 #[derive(Clone)]
 pub(crate) struct Workers {
     pool: Arc<Mutex<Pool>>,
@@ -28,7 +28,7 @@ pub(crate) struct Workers {
 }
 
 struct Pool {
-    /// The connection of each, which is cancelled when it is cut.
+    /// Each worker's connection. Cancelling the token disconnects it.
     connections: Vec<CancellationToken>,
     chance: Chance,
 }
@@ -39,7 +39,7 @@ pub(crate) struct SimRelay {
     pub(crate) tools: SimTools,
 }
 
-/// Cuts workers off, sometimes all of them, until faults end.
+/// Disconnects workers, sometimes all of them, until faults end.
 pub(crate) async fn run(world: Arc<World>, mut chance: Chance) {
     loop {
         time::sleep(chance.millis(500..=8_000)).await;
@@ -67,7 +67,7 @@ impl Workers {
         Self { pool: Arc::new(Mutex::new(Pool { connections, chance })), checker }
     }
 
-    /// A connected worker, how long a message takes, and how long the worker goes on after a cut.
+    /// Returns a connected worker, its message latency, and how long it keeps working after a disconnect.
     fn choose(&self) -> Option<(CancellationToken, Duration, Duration)> {
         let Pool { connections, chance } = &mut *lock(&self.pool);
         let connected: Vec<_> = connections.iter().filter(|it| !it.is_cancelled()).collect();
@@ -96,7 +96,7 @@ impl SimRelay {
         self.workers.checker.saw("worker-lost-in-a-call");
         if changes {
             let given_up = time::elapsed() + SILENCE + MARGIN;
-            // Its answer reaches nobody.
+            // Its response is lost.
             drop(time::within(goes_on, work).await);
             time::sleep(given_up.saturating_sub(time::elapsed())).await;
         }

@@ -1,4 +1,4 @@
-//! Secrets of a simulation: numbers, sealed by writing them down beside their place.
+//! Simulated secrets are numbers. Sealing one just writes it next to its associated data.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use workers::{Seal, seal::SealError};
 
 pub(crate) type Secret = u64;
 
-/// Stands between the place and the secret; no name has it.
+/// Separates the associated data from the secret. No name contains it.
 const SEPARATOR: char = '=';
 
 /// Seals without a key, so that a seed always gives the same bytes.
@@ -47,7 +47,7 @@ pub(crate) fn unseal(sealed: &Ciphertext) -> Option<Secret> {
     text.split_once(SEPARATOR)?.1.parse().ok()
 }
 
-/// The number that a login uses; zero, which nobody is given, for one that is meant to be wrong.
+/// Returns a login's secret. A deliberately wrong login yields zero, which is never issued.
 pub(crate) fn number(login: &Login) -> Secret {
     login.password().parse().unwrap_or_default()
 }

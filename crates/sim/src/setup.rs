@@ -35,7 +35,7 @@ const CREDENTIALS: u64 = 3;
 /// Secrets of adopted versions begin here, far above any fence.
 const ADOPTED: Secret = 1_000_000;
 
-/// The commands that declare it all, in order.
+/// Returns the commands that declare the initial resources, in order.
 pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
     let mut commands: Vec<Command> = vec![
         PutIdentity {
@@ -83,7 +83,7 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
     commands
 }
 
-/// The target as it is found: it accepts the administrative user, and what will be adopted.
+/// Sets up the target to accept the administrative user and the logins that will be adopted.
 pub(crate) fn prepare(target: &Target) {
     target.add_user(ADMIN, ADMIN_SECRET);
     target.set_protected(ADMIN, true);

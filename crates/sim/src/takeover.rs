@@ -25,7 +25,7 @@ use crate::{
 const NUMBERS: std::ops::RangeInclusive<u64> = 10..=14;
 /// This one names the administrative user, by mistake.
 const ADMIN_NUMBER: u64 = 11;
-/// No fence or adopted secret is as high.
+/// Higher than any fence or adopted secret.
 const UNKNOWN_SECRET: Secret = 2_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const PREPARED_WITHIN: Duration = Duration::from_secs(3);
@@ -94,7 +94,7 @@ async fn abort_after_prepare(world: &World, operator: &mut Client, credential: &
     send(world, operator, AbortRotation { id, reason: "not yet".into() }.into()).await;
 }
 
-/// Whether the command is known to be done. Nothing is sent once faults have ended.
+/// Returns whether the command is known to have succeeded. Sends nothing once faults have ended.
 async fn send(world: &World, operator: &mut Client, command: Command) -> bool {
     let node = any_node(&world.members, &mut operator.chance).filter(|_| !world.is_quiet());
     let Some(node) = node else { return false };

@@ -20,20 +20,20 @@ use crate::{
     trace::{Trace, lock},
 };
 
-/// What arrives this long after its caller's deadline is not taken up any more: the connection is gone.
+/// A request that arrives this long after its caller's deadline is dropped, because the connection is gone.
 const STRAGGLER: Duration = Duration::from_secs(1);
 
-/// How the names of users begin that hold several secrets at a time.
+/// The name prefix of users that can have several secrets at once.
 pub(crate) const SEVERAL: &str = "keys_";
 
-/// What is asked of the target or the store.
+/// A request to the target or the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     Probe {
         user: String,
         secret: Secret,
     },
-    /// Honour a secret: beside others where the user holds several, or in their place.
+    /// Accept a secret. It is added if the user can have several, and otherwise replaces the old one.
     Install {
         user: String,
         secret: Secret,
@@ -47,12 +47,12 @@ pub(crate) enum Request {
     Disable {
         user: String,
     },
-    /// Cut the sessions opened with a secret.
+    /// Close the sessions opened with a secret.
     Sever {
         user: String,
         secret: Secret,
     },
-    /// Make a temporary user.
+    /// Create a temporary user.
     InstallTemporary {
         user: String,
         secret: Secret,
@@ -95,7 +95,7 @@ pub(crate) struct Caller {
     pub(crate) deadline: Duration,
 }
 
-/// How well the target works.
+/// The target's latency and failure rates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub(crate) unreachable: bool,
@@ -112,20 +112,20 @@ impl Default for Condition {
     }
 }
 
-/// What the target and the store hold.
+/// The contents of the target and the store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Holdings {
     /// The secrets accepted, by user.
     pub(crate) users: BTreeMap<String, BTreeSet<Secret>>,
     /// The secrets that applications use and Revolve was never given, by user, until one is installed for that user.
     pub(crate) unadopted: BTreeMap<String, Secret>,
-    /// Temporary users with their own end.
+    /// Temporary users, with their expiry.
     pub(crate) temporary: BTreeMap<String, Time>,
     /// Sessions opened with a secret, by user.
     pub(crate) sessions: BTreeMap<(String, Secret), u64>,
-    /// What the store holds beside that.
+    /// The secrets staged in the store.
     staged: BTreeSet<(CredentialName, Secret)>,
-    /// What consumers read.
+    /// The published secrets, which consumers read.
     pub(crate) published: BTreeMap<CredentialName, Secret>,
 }
 
@@ -196,7 +196,7 @@ struct Inner {
     effects: u64,
 }
 
-/// The target and the store. Clones are the same.
+/// A shared handle to the target and the store.
 #[derive(Clone)]
 pub(crate) struct Target {
     inner: Arc<Mutex<Inner>>,
@@ -220,7 +220,7 @@ impl Target {
         lock(&self.inner).condition = condition;
     }
 
-    /// A user that was there before Revolve came.
+    /// Adds a user that predates Revolve.
     pub(crate) fn add_user(&self, user: &str, secret: Secret) {
         lock(&self.inner).holdings.users.entry(user.to_owned()).or_default().insert(secret);
     }
@@ -244,7 +244,7 @@ impl Target {
         lock(&self.inner).protected.contains(user)
     }
 
-    /// Somebody opens a session, if the secret is accepted.
+    /// Opens a session if the secret is accepted.
     pub(crate) fn open_session(&self, user: &str, secret: Secret) {
         let mut inner = lock(&self.inner);
         if inner.holdings.honours(user, secret) {
@@ -256,7 +256,7 @@ impl Target {
         lock(&self.inner).holdings.clone()
     }
 
-    /// How many things were done at it.
+    /// Returns the number of requests executed.
     pub(crate) fn effects(&self) -> u64 {
         lock(&self.inner).effects
     }
@@ -296,7 +296,7 @@ impl Target {
             };
             time::sleep(back).await;
             if !lost {
-                // Who asked may have given up.
+                // The caller may have given up.
                 let _ = reply.send(answer);
             }
         });

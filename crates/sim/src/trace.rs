@@ -1,4 +1,4 @@
-//! What happened, line by line, in virtual time. Two runs of one seed must write the same bytes.
+//! The event log of a run, in virtual time. Two runs of one seed must write the same bytes.
 
 use std::{
     collections::VecDeque,
@@ -9,10 +9,10 @@ use std::{
 use cluster::sim::time;
 use sha2::{Digest as _, Sha256};
 
-/// Lines kept for the report of a failure when not all are.
+/// How many of the last lines are kept for a failure report, unless the whole trace is kept.
 const KEPT: usize = 60;
 
-/// Where lines go. Clones are the same.
+/// A shared handle to the trace.
 #[derive(Clone)]
 pub struct Trace(Arc<Mutex<Lines>>);
 
@@ -28,9 +28,9 @@ struct Lines {
 pub struct Record {
     /// The lines kept: all of them, or the last ones.
     pub lines: Vec<String>,
-    /// How many there were.
+    /// The total number of lines written.
     pub count: u64,
-    /// The SHA-256 of all of them.
+    /// The SHA-256 of all lines written.
     pub hash: [u8; 32],
 }
 

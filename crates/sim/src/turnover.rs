@@ -15,21 +15,21 @@ use crate::{
     world::World,
 };
 
-/// Spare machines for nodes that join during a run.
+/// Spare hosts for nodes that join during a run.
 pub(crate) const SPARE: u64 = 2;
-/// Fewest voters that stay when one is removed.
+/// The minimum number of voters left after a removal.
 const FEWEST: usize = 3;
-/// How often the leader looks whether a step is owed.
+/// How often the leader checks for a pending membership change.
 const TIDY_EVERY: Duration = Duration::from_millis(500);
 /// A learner may vote when it lags by at most this many entries.
 const CAUGHT_UP_ENTRIES: u64 = 256;
-/// How long the midst of a change is waited for.
+/// How long to wait for a change of voters to begin.
 const WATCHED: Duration = Duration::from_secs(3);
-/// How long after its beginning the leader crashes, in milliseconds: from before the others have heard of it until after it
-/// may be committed.
+/// The delay between the start of a change and the leader's crash. The range runs from before the other nodes have
+/// received the change until after it may have been committed.
 const MIDST_MS: std::ops::RangeInclusive<u64> = 0..=15;
 
-/// Makes the membership follow until the world is over.
+/// Reconciles the Raft membership with admissions and removals until the simulation ends.
 pub(crate) async fn run(world: Arc<World>, mut chance: Chance) {
     while !world.is_over() {
         time::sleep(TIDY_EVERY).await;
@@ -92,8 +92,8 @@ async fn tidy(world: &World, leader: &Node) {
     }
 }
 
-/// Whether everyone who is to take part runs, votes with the disk that is there, and knows of no change under way: then the
-/// cluster can do without any one disk.
+/// Whether the cluster can survive the loss of any one disk: every expected member is running, is a voter with its
+/// current disk, and knows of no membership change in progress.
 pub(crate) fn can_lose_a_disk(world: &World) -> bool {
     let (committed, present) = (world.checker.membership(), world.present());
     let votes = |member: &Member| {
@@ -106,7 +106,7 @@ pub(crate) fn can_lose_a_disk(world: &World) -> bool {
         && world.members.iter().filter(|member| present.contains(&member.id)).all(votes)
 }
 
-/// Whether a voter has lost its disk: one less of the others, and there may be no majority any more.
+/// Whether a voter has lost its disk. Losing another voter could then cost the majority.
 pub(crate) fn misses_a_disk(world: &World) -> bool {
     let committed = world.checker.membership();
     let is_lost = |member: &Member| {
@@ -116,7 +116,7 @@ pub(crate) fn misses_a_disk(world: &World) -> bool {
     world.members.iter().any(is_lost)
 }
 
-/// Lets a node in, when there is a place for one.
+/// Admits a node if a spare host is available.
 pub(crate) fn admit(world: &World) {
     let Some(leader) = leader(world) else { return };
     let ids = || world.members.iter().map(|member| member.id);
@@ -153,8 +153,7 @@ fn order(leader: Node, command: impl Into<Command>) {
     time::spawn(async move { drop(leader.propose("operator".into(), command).await) });
 }
 
-/// The leader crashes in the midst of a change of the voters: the old and the new ones must both agree, and it does not
-/// know yet whether they do.
+/// Crashes the leader during joint consensus, before it knows whether both the old and the new voters agree.
 pub(crate) async fn crash_in_a_change(world: &Arc<World>, chance: &mut Chance) {
     let Some(leader) = time::within(WATCHED, world.checker.change_begun()).await else { return };
     time::sleep(chance.millis(MIDST_MS)).await;

@@ -37,49 +37,48 @@ use crate::{
 /// same numbers, because the planted bugs are searched from their seeds.
 pub const EXTENDED_FROM: u64 = 1_000_000_000;
 
-/// How long the beginning and the coming to rest may take.
+/// Timeouts for forming the cluster, and for settling after the faults.
 pub(crate) const BEGINS_WITHIN: Duration = Duration::from_secs(60);
 const SETTLES_WITHIN: Duration = Duration::from_secs(1_800);
-/// How often it is looked whether the world has come to rest.
+/// How often to check whether the cluster has settled.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long the world is under faults, in milliseconds.
+/// How long faults are injected, in milliseconds.
 const UNDER_FAULTS: std::ops::RangeInclusive<u64> = 10_000..=35_000;
-/// An extended world is so much longer that a minute ends, and with it a window.
+/// Extra time for an extended world, so that it crosses a minute boundary and a window closes.
 const EXTENDED_BY: Duration = Duration::from_secs(55);
 const CLIENTS: u64 = 3;
 const JOB_RUNNERS: u64 = 3;
-/// An ordinary disk.
+/// The latency range of a healthy disk.
 const DISK: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(2));
 
-/// What became of a world.
+/// The result of one simulation run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub seed: u64,
-    /// How many nodes it had.
+    /// The number of nodes.
     pub nodes: u64,
-    /// The promise that was broken, if one was.
+    /// The violated invariant, if any.
     pub violation: Option<Violation>,
     pub trace: Record,
-    /// How much happened.
     pub tally: Tally,
 }
 
-/// How much happened in a world.
+/// Activity counters of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     pub commands: u64,
-    /// Things done at the target and the store.
+    /// Requests executed at the target and the store.
     pub effects: u64,
     /// Messages handed to the network.
     pub messages: u64,
     pub lasted: Duration,
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// How often something has waited, or has not.
+    /// How often each situation of interest occurred.
     pub situations: BTreeMap<&'static str, u64>,
 }
 
-/// What everyone in a world shares.
+/// The state shared by all participants of a run.
 pub(crate) struct World {
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
@@ -88,7 +87,7 @@ pub(crate) struct World {
     pub(crate) trace: Trace,
     pub(crate) away: Vec<Arc<AtomicBool>>,
     pub(crate) checker: Checker,
-    /// Whether nobody runs an older program: in every fourth world, and in the extended ones.
+    /// Whether no node runs an older release. True in every fourth world, and in the extended ones.
     pub(crate) has_risen: bool,
     /// Whether only remote workers reach the target: in three of four extended worlds.
     pub(crate) is_remote: bool,
@@ -145,17 +144,17 @@ impl World {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Whether a node was there from the beginning, or was admitted later.
+    /// Whether a node is a founder or was admitted later.
     pub(crate) fn was_let_in(&self, node: NodeId) -> bool {
         self.founders.contains(&node) || self.checker.was_admitted(node)
     }
 
-    /// Whether a node is to take part: it was admitted, and was not removed.
+    /// Whether a node should be a member: it was admitted and not removed.
     pub(crate) fn is_let_in(&self, node: NodeId) -> bool {
         self.was_let_in(node) && !self.checker.is_turned_out(node)
     }
 
-    /// Those that are to take part.
+    /// Returns the nodes that should be members.
     pub(crate) fn present(&self) -> BTreeSet<NodeId> {
         self.members.iter().map(|member| member.id).filter(|id| self.is_let_in(*id)).collect()
     }
@@ -200,7 +199,7 @@ pub fn run(seed: u64, whole: bool) -> Report {
     })
 }
 
-/// `None` when it did not come as far as it had to in time, or a promise was broken.
+/// Returns `None` on a timeout or an invariant violation.
 async fn live(world: &Arc<World>, beginning: StartState, seed: u64, chance: &mut Chance) -> Option<()> {
     let mut operator = client(world, seed, 0);
     beginning.make(world, &mut operator, chance).await?;
@@ -272,7 +271,7 @@ async fn make_peace(world: &World) {
     }
 }
 
-/// The operator stops the schedules and decides what waits for a decision, until nothing is owed any more.
+/// Acts as an operator who stops the schedules and makes pending decisions, until no work remains.
 async fn settle(world: &World, operator: &mut Client, chance: &mut Chance) -> Option<()> {
     let end = time::elapsed() + SETTLES_WITHIN;
     while time::elapsed() < end {
@@ -300,7 +299,7 @@ async fn settle(world: &World, operator: &mut Client, chance: &mut Chance) -> Op
     None
 }
 
-/// Whether those that are to take part run and vote, and no others.
+/// Whether exactly the expected members are running and voting.
 fn has_followed(world: &World, all: &[Node]) -> bool {
     let present = world.present();
     let voting = world.members.iter().filter(|member| present.contains(&member.id));
@@ -313,7 +312,7 @@ fn has_followed(world: &World, all: &[Node]) -> bool {
     running == present && faults::leader(world).is_some_and(|leader| leader.membership() == settled)
 }
 
-/// What waits for a person.
+/// Returns the commands that resolve everything waiting for an operator.
 fn decisions(state: &State) -> Vec<Command> {
     let running = state.schedules().values().filter(|row| row.paused.is_none());
     let mut commands: Vec<Command> = running
@@ -351,7 +350,7 @@ fn owes_nothing(state: &State) -> bool {
     feasible_jobs(state).next().is_none() && state.consumers().values().all(caught_up)
 }
 
-/// What is still open, for the report.
+/// Describes the unfinished work for the report.
 fn unsettled(world: &World) -> String {
     let state = world.checker.reference();
     let nodes: Vec<String> = world

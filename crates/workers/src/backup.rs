@@ -1,6 +1,5 @@
-//! The file of a backup: a header in the clear, then the state in chunks under AES-256-GCM, then SHA-256 over all of
-//! it. The key of the file is its own and is wrapped by a key derived from the root key, so a backup opens wherever the
-//! root key is and nowhere else.
+//! The backup file format: a plaintext header, the state in chunks encrypted with AES-256-GCM, and a SHA-256 checksum.
+//! Each file has its own key, wrapped by a key derived from the root key, so only the root key can decrypt a backup.
 //!
 //! ```text
 //! magic "RVBACKUP" | format, 2 bytes LE | header length, 4 bytes LE | header and root key id, postcard
@@ -9,8 +8,8 @@
 //! ```
 //! The nonce of a chunk is the file's random prefix of 7 bytes, the chunk's number, 4 bytes BE, and 1 for the last chunk,
 //! else 0 (the STREAM construction of Hoang, Reyhanitabar, Rogaway and Vizár 2015); SHA-256 over magic, format and header
-//! is authenticated with every chunk. So chunks that were changed, swapped, left out, cut off or moved between files do
-//! not open.
+//! is authenticated with every chunk. Decryption therefore fails if chunks were modified, reordered, dropped, truncated
+//! or moved between files.
 
 use std::{
     fs::File,
@@ -34,12 +33,12 @@ const MAGIC: &[u8; 8] = b"RVBACKUP";
 const FORMAT: u16 = 1;
 /// Key derivation label of the key that wraps backup keys.
 const WRAPPING: &str = "backup";
-/// The place that a wrapped key is bound to.
+/// The associated data of the wrapped key.
 const PLACE: &[u8] = b"backup-key";
 const PREFIX_BYTES: usize = 7;
 const KEY_BYTES: usize = 32;
 const DIGEST_BYTES: usize = 32;
-/// A header or a chunk longer than this is damage.
+/// A longer header or chunk is treated as corrupt.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 const CHUNK_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -49,11 +48,11 @@ pub struct BackupInfo {
     /// A prefix of the hash of the cluster's first audit record.
     pub cluster: String,
     pub created_at: Time,
-    /// The last entry of the log that is in it.
+    /// The index of the last log entry included.
     pub applied: u64,
-    /// The last revision that is in it.
+    /// The last revision included.
     pub revision: u64,
-    /// The ledger's head in it: what was stated later must come from a ledger.
+    /// The ledger's head at backup time. Later entries must be restored from a ledger.
     pub ledger: LedgerHead,
     /// The data key that the secrets in it are sealed under.
     pub data_key: Option<u32>,
@@ -80,20 +79,20 @@ pub enum BackupError {
     Format(u16),
     #[error("the header of the backup is damaged")]
     Header,
-    /// It is cut short or was changed.
+    /// The file was truncated or modified.
     #[error("the backup is damaged: it does not have the checksum at its end")]
     Checksum,
     #[error("the root key does not open this backup: is it the root key of that cluster, as it was then?")]
     WrongRootKey,
-    /// A chunk was changed, or is not in its place.
-    #[error("chunk {0} of the backup is damaged or not in its place")]
+    /// A chunk was modified or is out of order.
+    #[error("chunk {0} of the backup is damaged or out of order")]
     Chunk(u32),
     /// The content does not match the header.
     #[error("the backup does not hold the state that its header names")]
     Content,
 }
 
-/// Writes a backup piece by piece.
+/// Writes a backup incrementally.
 pub struct Writer {
     key: LessSafeKey,
     prefix: [u8; PREFIX_BYTES],
@@ -103,15 +102,15 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a backup; gives the bytes that the file begins with.
-    pub fn begin(about: BackupInfo, root: &RootKey) -> Result<(Self, Vec<u8>), BackupError> {
+    /// Starts a backup. Returns the writer and the first bytes of the file.
+    pub fn begin(about: BackupInfo, root_key: &RootKey) -> Result<(Self, Vec<u8>), BackupError> {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         let mut prefix = [0; PREFIX_BYTES];
         aws_lc_rs::rand::fill(bytes.as_mut()).expect("the system's random generator answers");
         aws_lc_rs::rand::fill(&mut prefix).expect("the system's random generator answers");
-        let wrapped_key = seal::encrypt(&root.derive(WRAPPING), 0, bytes.as_ref(), PLACE)
+        let wrapped_key = seal::encrypt(&root_key.derive(WRAPPING), 0, bytes.as_ref(), PLACE)
             .map_err(|_| BackupError::Header)?;
-        let header = postcard::to_stdvec(&(Header { about, prefix, wrapped_key }, root.id()))
+        let header = postcard::to_stdvec(&(Header { about, prefix, wrapped_key }, root_key.id()))
             .expect("plain data always encodes into memory");
         let mut begin = MAGIC.to_vec();
         begin.extend_from_slice(&FORMAT.to_le_bytes());
@@ -123,8 +122,8 @@ impl Writer {
         Ok((Self { key: cipher(&bytes), prefix, header_digest, number: 0, digest }, begin))
     }
 
-    /// Seals a chunk, the last one as such, which is followed by the checksum; gives the bytes to be written. Fails beyond
-    /// 2^32 chunks.
+    /// Encrypts a chunk and returns the bytes to write. The last chunk is followed by the checksum. Fails beyond 2^32
+    /// chunks.
     pub fn chunk(&mut self, plaintext: Zeroizing<Vec<u8>>, last: bool) -> Result<Vec<u8>, BackupError> {
         let mut body = plaintext;
         self.key
@@ -151,7 +150,7 @@ pub struct Reader {
     header: Header,
     root_key: Option<RootKeyId>,
     header_digest: [u8; DIGEST_BYTES],
-    /// Where the chunks begin, and where they end.
+    /// The file offsets between which the chunks lie.
     begin: u64,
     end: u64,
 }
@@ -205,7 +204,7 @@ impl Reader {
         self.root_key
     }
 
-    /// The content of its chunks, in order, each opened as it is read. Fails with the wrong root key.
+    /// Returns an iterator that decrypts the chunks in order. Fails with the wrong root key.
     pub fn chunks(self, root: &RootKey) -> Result<Chunks, BackupError> {
         let opened = seal::decrypt(&root.derive(WRAPPING), 0, &self.header.wrapped_key, PLACE);
         let opened = opened.map_err(|error| match error {
@@ -319,7 +318,7 @@ mod tests {
         bytes
     }
 
-    /// What is read of a file with these bytes; nothing when anything was found wrong with it.
+    /// Reads a backup with these bytes. Returns `None` on any error.
     fn read(bytes: &[u8], root: &RootKey) -> Option<Vec<Vec<u8>>> {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("backup");
@@ -351,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_found_also_under_a_checksum_that_fits() {
+    fn every_flipped_bit_is_detected_even_with_a_valid_checksum() {
         let root = RootKey::generate();
         let bytes = written(&root);
         for place in 0..bytes.len() {
@@ -365,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_that_was_cut_or_whose_chunks_were_swapped_or_left_out_is_found() {
+    fn truncation_and_reordered_or_missing_chunks_are_detected() {
         let root = RootKey::generate();
         let bytes = written(&root);
         let chunk = 4 + 100 + AES_256_GCM.tag_len();

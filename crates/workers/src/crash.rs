@@ -1,16 +1,19 @@
-//! Named crash points, so that tests can end the process at the worst moments. Compiled only with the feature
-//! `failpoints`; an ordinary build contains neither the points nor their names.
+//! Named crash points, so that tests can abort the process at the worst moments. Compiled only with the `failpoints`
+//! feature; a normal build contains neither the points nor their names.
 //!
-//! With `REVOLVE_CRASH_AT=install.after` the process aborts when it comes to that point: `<step>.before` and
-//! `<step>.after` for each step of a rotation, `grant.<step>.before` and `grant.<step>.after` for a grant's, and
-//! between them `install.staged` and `publish.staged` (the stores hold the candidate), `rollback.target` (the target
-//! is back, the stores are not) and `grant.install.done` (the user exists, no login was tried). At `remove.committed` a node
-//! is removed, and not yet out of the membership. With
-//! `REVOLVE_CRASH_MARKER=<file>` it does so once: the file is created first, and where it already exists nothing
-//! happens. Processes that share the file crash once together.
+//! With `REVOLVE_CRASH_AT=<point>`, the process aborts when it reaches that point:
 //!
-//! With `REVOLVE_CRASH_FILE=<file>` the point is the one that the file names, if the file is there, so that running
-//! processes can be armed. The file is removed first: of the processes that share it, one crashes.
+//! - `<step>.before` and `<step>.after` for each step of a rotation, and `grant.<step>.before` and `.after` for a grant
+//! - `install.staged` and `publish.staged`: the stores hold the candidate
+//! - `rollback.target`: the target is rolled back, but the stores are not
+//! - `grant.install.done`: the user exists, but no login was tried
+//! - `remove.committed`: a node is removed, but still in the membership
+//!
+//! With `REVOLVE_CRASH_MARKER=<file>`, it aborts only if it can create that file, so processes that share the file
+//! crash once in total.
+//!
+//! With `REVOLVE_CRASH_FILE=<file>`, the point is read from that file if it exists, which arms running processes. The
+//! file is removed first, so only one of the processes that share it crashes.
 
 /// Ends the process here if the environment names this point.
 #[cfg(feature = "failpoints")]
@@ -20,7 +23,7 @@ macro_rules! crash_point {
     };
 }
 
-/// Nothing: this build has no crash points.
+/// Expands to nothing: this build has no crash points.
 #[cfg(not(feature = "failpoints"))]
 macro_rules! crash_point {
     ($($name:tt)+) => {};

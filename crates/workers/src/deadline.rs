@@ -1,4 +1,4 @@
-//! The time limit of the step at hand, for those who must pass it on to another process.
+//! The deadline of the current step, so that it can be passed on to a remote worker.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ tokio::task_local! {
     static DEADLINE: Instant;
 }
 
-/// As [`tokio::time::timeout`], and `work` can ask for its limit.
+/// Like [`tokio::time::timeout`], but `work` can read its deadline with [`current`].
 pub(crate) async fn timeout<T>(within: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
     let deadline = Instant::now() + within;
     timeout_at(deadline, DEADLINE.scope(deadline, work)).await

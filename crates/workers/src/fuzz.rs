@@ -23,7 +23,7 @@ const ROOT: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d
 ///
 /// # Panics
 ///
-/// When it is opened: nobody forges one without the key.
+/// If the blob decrypts, which is impossible without the key.
 pub fn sealed(blob: &[u8]) {
     let root = RootKey::from_text(ROOT).expect("32 bytes in hexadecimal");
     for id in [0, 1] {
@@ -36,7 +36,7 @@ pub fn sealed(blob: &[u8]) {
     }
 }
 
-/// The text of a root key file, and of what opens a store.
+/// Parses the text as a root key file and as a store's access secret.
 pub fn keys(text: &str) {
     let _ = RootKey::from_text(text);
     let access = SecretString::from(text.to_owned());
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn blobs_of_any_content_stay_closed() {
-        // Of another root key and another data key, so that no change can make them right.
+        // Seeds use other keys, so that no mutation can make them valid.
         let wrapped = |id| DataKey::generate(id).wrap(&RootKey::generate());
         let secret = DataKey::generate(1).seal(&SecretString::from("a secret".to_owned()), b"place").unwrap();
         survives(INPUTS / 4, vec![wrapped(0), wrapped(1), secret.as_bytes().to_vec()], sealed);

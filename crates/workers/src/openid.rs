@@ -12,7 +12,7 @@ const DEVICE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
 const USUAL_INTERVAL: u64 = 5;
 const USUAL_TTL: u64 = 600;
 
-/// A provider, and what Revolve is known as there.
+/// An OpenID provider, and Revolve's client credentials for it.
 pub struct Provider {
     http: Http,
     client_id: String,
@@ -20,7 +20,7 @@ pub struct Provider {
     pub metadata: Metadata,
 }
 
-/// What a provider says of itself (OpenID Connect Discovery). What it leaves out is empty.
+/// The provider's discovery document. Missing fields are empty.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Metadata {
@@ -33,7 +33,7 @@ pub struct Metadata {
     token_endpoint_auth_methods_supported: Vec<String>,
 }
 
-/// A device flow that waits for its person.
+/// A device flow that waits for the user's confirmation.
 #[derive(Serialize)]
 pub struct DeviceCode {
     pub device_code: String,
@@ -47,13 +47,13 @@ pub struct DeviceCode {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProviderError {
-    /// An error of OAuth. While the person has not confirmed, `code` is `authorization_pending`.
+    /// An OAuth error. Until the user has confirmed, `code` is `authorization_pending`.
     #[error("{description}")]
     Refused { code: String, description: String },
-    /// Worth asking again.
+    /// A transient failure that can be retried.
     #[error("{0}")]
     Unavailable(String),
-    /// The provider does not fit the declaration.
+    /// The provider does not match its configuration.
     #[error("{0}")]
     Unfit(String),
 }
@@ -110,12 +110,12 @@ impl Provider {
             Some(secret) => request = request.basic_auth(encoded(&self.client_id), Some(encoded(secret))),
             None => {}
         }
-        let mut answer = json(&self.http, with_form(request, &form), url).await?;
+        let mut response = json(&self.http, with_form(request, &form), url).await?;
         // A provider may quote the request in its error.
-        if let (Some(secret), Some(Value::String(text))) = (secret, answer.get_mut("error_description")) {
+        if let (Some(secret), Some(Value::String(text))) = (secret, response.get_mut("error_description")) {
             *text = text.replace(secret, "[redacted]").replace(&encoded(secret), "[redacted]");
         }
-        unless_refused(answer)
+        unless_refused(response)
     }
 }
 
@@ -133,8 +133,8 @@ impl Metadata {
 }
 
 impl DeviceCode {
-    pub fn read(answer: &Value) -> Result<Self, ProviderError> {
-        let text = |name: &str| answer[name].as_str();
+    pub fn read(response: &Value) -> Result<Self, ProviderError> {
+        let text = |name: &str| response[name].as_str();
         // Google has the last spelling.
         let uri = ["verification_uri_complete", "verification_uri", "verification_url"].map(text);
         let (Some(device_code), Some(uri)) = (text("device_code"), uri.into_iter().flatten().next()) else {
@@ -144,13 +144,13 @@ impl DeviceCode {
             device_code: device_code.to_owned(),
             user_code: printable(text("user_code").unwrap_or_default()),
             verification_uri: uri.replace(char::is_control, ""),
-            interval: answer["interval"].as_u64().unwrap_or(USUAL_INTERVAL).max(1),
-            expires_in: answer["expires_in"].as_u64().unwrap_or(USUAL_TTL),
+            interval: response["interval"].as_u64().unwrap_or(USUAL_INTERVAL).max(1),
+            expires_in: response["expires_in"].as_u64().unwrap_or(USUAL_TTL),
         })
     }
 }
 
-/// Posts a form to an endpoint that answers as OAuth does.
+/// Posts a form to an OAuth endpoint.
 pub async fn post(http: &Http, url: &str, form: &[(&str, &str)]) -> Result<Value, ProviderError> {
     answer(http, with_form(http.request(Method::POST, url), form), url).await
 }
@@ -159,13 +159,13 @@ async fn answer(http: &Http, request: RequestBuilder, url: &str) -> Result<Value
     unless_refused(json(http, request, url).await?)
 }
 
-/// The status says little: Google answers a pending flow with 428, others with 400.
+/// Looks at the body before the status, which varies: Google reports a pending flow with 428, others with 400.
 async fn json(http: &Http, request: RequestBuilder, url: &str) -> Result<Value, ProviderError> {
-    let unavailable = |why: String| ProviderError::Unavailable(format!("`{}` {why}", printable(url)));
+    let unavailable = |reason: String| ProviderError::Unavailable(format!("`{}` {reason}", printable(url)));
     let reply = http.send(request.header("accept", "application/json")).await;
     let reply = reply.map_err(|fault| unavailable(format!("does not answer: {fault}")))?;
     match reply.json::<Value>() {
-        Ok(answer) if answer["error"].is_string() || reply.status.is_success() => Ok(answer),
+        Ok(response) if response["error"].is_string() || reply.status.is_success() => Ok(response),
         Ok(_) | Err(_) if reply.status == reqwest::StatusCode::NOT_FOUND && url.ends_with(DISCOVERY) => {
             Err(ProviderError::Unfit(format!("`{}` does not exist: check `issuer`", printable(url))))
         }
@@ -173,9 +173,9 @@ async fn json(http: &Http, request: RequestBuilder, url: &str) -> Result<Value, 
     }
 }
 
-fn unless_refused(answer: Value) -> Result<Value, ProviderError> {
-    let Some(code) = answer["error"].as_str() else { return Ok(answer) };
-    let description = printable(answer["error_description"].as_str().unwrap_or(code));
+fn unless_refused(response: Value) -> Result<Value, ProviderError> {
+    let Some(code) = response["error"].as_str() else { return Ok(response) };
+    let description = printable(response["error_description"].as_str().unwrap_or(code));
     Err(match code {
         "temporarily_unavailable" | "server_error" => ProviderError::Unavailable(description),
         _ => ProviderError::Refused { code: printable(code), description },
@@ -192,7 +192,7 @@ fn encoded(text: &str) -> String {
     pair.trim_start_matches('=').to_owned()
 }
 
-/// Texts of the provider end up on terminals.
+/// Sanitizes text from the provider, which ends up on terminals.
 fn printable(text: &str) -> String {
     shortened(&text.replace(char::is_control, " "))
 }
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_short_plain_text_and_passing_ones_are_told_apart() {
+    fn errors_are_sanitized_and_transient_ones_are_recognized() {
         let said = json!({ "error": "invalid_client", "error_description": "no\r\n\u{1b}[2Jsuch client" });
         assert_eq!(unless_refused(said).unwrap_err().to_string(), "no [2Jsuch client");
         let busy = unless_refused(json!({ "error": "temporarily_unavailable" }));

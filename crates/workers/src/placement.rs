@@ -23,9 +23,9 @@ impl Claims {
         Self(Arc::new(has_secret))
     }
 
-    /// Refuses a secret that says that it is another credential's.
-    pub fn check(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        let (fields, own) = (fields(held.data.as_ref()), bundle.credential.as_str());
+    /// Fails if the stored secret is marked as belonging to another credential.
+    pub fn check(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        let (fields, own) = (fields(stored.data.as_ref()), bundle.credential.as_str());
         match fields.get("credential").and_then(Value::as_str) {
             Some(owner) if owner != own && (self.0)(owner, path) => Err(Fault::rejected(format!(
                 "the secret is that of credential `{}`: name another `path`, or write `{own}` into its key `credential` to take it over",
@@ -50,9 +50,9 @@ impl fmt::Debug for Claims {
 }
 
 /// Builds a client for a credential's store without contacting it.
-pub async fn open(placed: &StorePlacement, node: &NodeSettings) -> Result<Box<dyn Store>, Fault> {
-    let store = connect(&placed.store, placed.access.as_ref(), node).await?;
-    Ok(Box::new(PlacementStore { store, keys: placed.keys.clone(), claims: placed.claims.clone() }))
+pub async fn open(placement: &StorePlacement, node: &NodeSettings) -> Result<Box<dyn Store>, Fault> {
+    let store = connect(&placement.store, placement.access.as_ref(), node).await?;
+    Ok(Box::new(PlacementStore { store, keys: placement.keys.clone(), claims: placement.claims.clone() }))
 }
 
 struct PlacementStore {
@@ -68,7 +68,7 @@ impl PlacementStore {
 
     async fn check_claim(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {
         match self.store.read(path).await? {
-            Some(held) => self.claims.check(path, &held, bundle),
+            Some(stored) => self.claims.check(path, &stored, bundle),
             None => Ok(()),
         }
     }
@@ -94,9 +94,9 @@ impl Store for PlacementStore {
         self.store.read(path).await
     }
 
-    async fn replace(&self, path: &str, held: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
-        self.claims.check(path, held, bundle)?;
-        self.store.replace(path, held, &self.named(bundle)?).await
+    async fn replace(&self, path: &str, stored: &StoredSecret, bundle: &Bundle) -> Result<(), Fault> {
+        self.claims.check(path, stored, bundle)?;
+        self.store.replace(path, stored, &self.named(bundle)?).await
     }
 
     async fn promote(&self, path: &str, bundle: &Bundle) -> Result<(), Fault> {

@@ -7,20 +7,21 @@ use model::{process::attempt::FailureClass, time::Span};
 
 /// Varies a delay by up to this fraction, so that retries do not hit a recovering target together.
 const JITTER: f64 = 0.25;
-/// Doublings after which every wait has come to its cap.
+/// Every delay reaches its cap within this many doublings.
 const DOUBLINGS: u32 = 16;
 
-/// The wait after one more failure of `class`, when `count` attempts of the step had failed before it. `chance` lies between
-/// 0 and 1 and decides how much longer or shorter it is.
+/// Returns the retry delay for a failure of `class` that follows `count` failed attempts. `random`, between 0 and 1,
+/// determines the jitter.
 #[must_use]
-pub fn delay(count: u32, class: FailureClass, chance: f64) -> Span {
+pub fn delay(count: u32, class: FailureClass, random: f64) -> Span {
     let (first, cap) = bounds(class);
     let nominal = doubled(first, cap, count);
-    let wait = nominal.mul_f64(1.0 + JITTER * (2.0 * chance.clamp(0.0, 1.0) - 1.0)).min(cap);
+    let wait = nominal.mul_f64(1.0 + JITTER * (2.0 * random.clamp(0.0, 1.0) - 1.0)).min(cap);
     Span(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The wait after `count` earlier failures, without jitter: callers bring their own chance, so that simulations repeat.
+/// Returns the delay after `count` earlier failures. Callers add their own jitter, which keeps simulations
+/// deterministic.
 #[must_use]
 pub fn doubled(first: Duration, cap: Duration, count: u32) -> Duration {
     let mut waits = ExponentialBackoffBuilder::new()
@@ -36,7 +37,7 @@ pub fn doubled(first: Duration, cap: Duration, count: u32) -> Duration {
     waits.current_interval
 }
 
-/// The first wait and the longest.
+/// Returns the initial and the maximum delay.
 const fn bounds(class: FailureClass) -> (Duration, Duration) {
     match class {
         FailureClass::Retryable => (Duration::from_millis(500), Duration::from_secs(300)),

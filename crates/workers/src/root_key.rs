@@ -1,4 +1,4 @@
-//! The root key: 32 bytes given to each node from outside the cluster, which wrap the data keys that are in it.
+//! The root key: 32 bytes that each node receives from outside the cluster. It wraps the cluster's data keys.
 
 use std::{
     fs::File,
@@ -15,13 +15,13 @@ use zeroize::Zeroizing;
 
 /// Length of a root key, in bytes.
 pub const BYTES: usize = 32;
-/// Longest text that can hold a key, in bytes; a file beyond it holds something else.
+/// The maximum size of a key file.
 const TEXT_BYTES: u64 = 256;
 
 /// The key that wraps the cluster's data keys, and from which keys for other purposes are derived.
 pub struct RootKey {
     key: SecretBox<[u8; BYTES]>,
-    /// Derived once: it is asked for often.
+    /// Cached, because it is read often.
     id: RootKeyId,
 }
 
@@ -32,7 +32,7 @@ pub enum RootKeyError {
     #[error("cannot create the root key file `{path}`")]
     NotCreated {
         path: PathBuf,
-        /// Why; an existing key is never overwritten.
+        /// An existing key file is an error too: it is never overwritten.
         source: std::io::Error,
     },
     #[error("the root key file `{0}` is not a regular file")]
@@ -44,7 +44,7 @@ pub enum RootKeyError {
     NotAKey,
 }
 
-/// What to do about a secret file that is open to others. Modes of what Kubernetes mounts are set at the volume.
+/// Returns advice on restricting a secret file's permissions. In Kubernetes, the mode is set on the volume.
 #[must_use]
 pub fn how_to_close(path: &Path) -> String {
     if path.parent().is_some_and(|folder| folder.join("..data").exists()) {
@@ -84,12 +84,12 @@ impl RootKey {
         let unreadable = |source| RootKeyError::Unreadable { path: path.into(), source };
         let file = File::open(path).map_err(unreadable)?;
         // Check the open file, not the path, so that it cannot be swapped in between.
-        let about = file.metadata().map_err(unreadable)?;
-        if !about.is_file() {
+        let metadata = file.metadata().map_err(unreadable)?;
+        if !metadata.is_file() {
             return Err(RootKeyError::NotAFile(path.into()));
         }
-        let mode = about.mode() & 0o7777;
-        if mode & forbidden(about.uid(), nix::unistd::geteuid().as_raw()) != 0 {
+        let mode = metadata.mode() & 0o7777;
+        if mode & forbidden(metadata.uid(), nix::unistd::geteuid().as_raw()) != 0 {
             return Err(RootKeyError::OpenToOthers { path: path.into(), mode });
         }
         let capacity = usize::try_from(TEXT_BYTES + 1).expect("a small number");
@@ -119,8 +119,8 @@ impl RootKey {
         self.id
     }
 
-    /// A key of its own for `purpose`: HKDF-SHA256 (RFC 5869) without salt. One purpose's key tells nothing of
-    /// another's nor of the root key.
+    /// Derives a subkey for `purpose` with HKDF-SHA256 (RFC 5869), without salt. A subkey reveals nothing about other
+    /// subkeys or the root key.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> Zeroizing<[u8; BYTES]> {
         derive(&self.key, purpose)
@@ -148,8 +148,8 @@ impl std::fmt::Debug for RootKey {
     }
 }
 
-/// The permissions that a key file may not grant. One that belongs to root may be read by its group: so it comes from
-/// systemd (`LoadCredential=`) and from Kubernetes (a secret, with `fsGroup`) to a process that is not root.
+/// Returns the permission bits that a key file must not have. A file owned by root may be group-readable, because that
+/// is how systemd (`LoadCredential=`) and Kubernetes (a Secret with `fsGroup`) pass it to a non-root process.
 const fn forbidden(owner: u32, reader: u32) -> u32 {
     if owner == 0 && reader != 0 { 0o037 } else { 0o077 }
 }
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_root_hands_over_may_be_read_by_the_group_and_by_nobody_else() {
+    fn a_key_owned_by_root_may_be_group_readable() {
         let is_refused = |owner, reader, mode: u32| mode & forbidden(owner, reader) != 0;
         for mode in [0o400, 0o440, 0o640] {
             assert!(!is_refused(0, 65_532, mode), "{mode:o}");

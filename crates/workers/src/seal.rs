@@ -1,8 +1,8 @@
-//! Sealing: how a secret travels through the log and rests in the state. AES-256-GCM under a data key of the
-//! cluster; the data key itself is wrapped by the root key, which the cluster never holds.
+//! Encrypts secrets for the log and the state, with AES-256-GCM under one of the cluster's data keys. The data key is
+//! wrapped by the root key, which the cluster never stores.
 //!
 //! A sealed blob is `format 1 byte | key id 4 bytes big-endian | nonce 12 bytes | ciphertext | tag 16 bytes`. Format
-//! and key id are authenticated together with the place the blob is bound to ([`model::sealed::associated`]).
+//! and key id are authenticated together with the blob's location in the state ([`model::sealed::associated`]).
 //! Nonces are random: one data key is good for 2^32 seals (NIST SP 800-38D, section 8.3).
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
@@ -29,7 +29,7 @@ pub struct DataKey {
 pub enum SealError {
     #[error("the secret is too long to be sealed")]
     TooLong,
-    /// The blob is cut short, or of a format this version does not know.
+    /// The blob is truncated, or has a format that this version does not know.
     #[error("a sealed secret has an unknown format")]
     Format,
     #[error("the secret was sealed under data key {needed}, not {given}")]
@@ -37,7 +37,7 @@ pub enum SealError {
     /// The root key is not the one the data key was wrapped with, or the wrapped key was altered.
     #[error("the root key does not open data key {0}: is it the root key of this cluster?")]
     WrongRootKey(u32),
-    /// It was altered, or moved from the place it was bound to.
+    /// The blob was modified, or its associated data does not match.
     #[error("a sealed secret does not open here: it was altered or moved from its place")]
     Altered,
 }
@@ -55,7 +55,7 @@ impl DataKey {
         self.id
     }
 
-    /// The key, wrapped for the log: bound to its number.
+    /// Encrypts the key for the log, bound to its id.
     #[must_use]
     pub fn wrap(&self, root: &RootKey) -> Vec<u8> {
         encrypt(&root.derive(WRAPPING), self.id, self.bytes.expose_secret(), b"data-key")
@@ -80,14 +80,14 @@ impl DataKey {
         Ok(Self { id, bytes })
     }
 
-    /// Seals `plaintext` and binds it to the place named by `associated`. Fails above the model's size limit.
+    /// Encrypts `plaintext` and binds it to the `associated` data. Fails above the model's size limit.
     pub fn seal(&self, plaintext: &SecretString, associated: &[u8]) -> Result<Ciphertext, SealError> {
         let blob =
             encrypt(self.bytes.expose_secret(), self.id, plaintext.expose_secret().as_bytes(), associated)?;
         Ciphertext::try_from(blob).map_err(|_| SealError::TooLong)
     }
 
-    /// Opens what was sealed for the place named by `associated`. Fails if key or place differ, or the blob was altered.
+    /// Decrypts a secret. Fails if the key or the `associated` data differ, or the blob was modified.
     pub fn open(&self, sealed: &Ciphertext, associated: &[u8]) -> Result<SecretString, SealError> {
         let mut bytes = decrypt(self.bytes.expose_secret(), self.id, sealed.as_bytes(), associated)?;
         String::from_utf8(std::mem::take(&mut *bytes)).map(SecretString::from).map_err(|error| {
@@ -96,14 +96,14 @@ impl DataKey {
         })
     }
 
-    /// The number of the data key that `sealed` needs.
+    /// Returns the id of the data key that `sealed` was encrypted with.
     pub fn needed(sealed: &Ciphertext) -> Result<u32, SealError> {
         header(sealed.as_bytes()).map(|(id, _)| id)
     }
 }
 
 pub trait Seal: Send + Sync + std::fmt::Debug {
-    /// Seals `plaintext` and binds it to the place named by `associated`. Fails above the model's size limit.
+    /// Encrypts `plaintext` and binds it to the `associated` data. Fails above the model's size limit.
     fn seal(&self, plaintext: &SecretString, associated: &[u8]) -> Result<Ciphertext, SealError>;
 }
 
@@ -123,12 +123,12 @@ pub(crate) fn encrypt(
     key: &[u8; KEY_BYTES],
     id: u32,
     plaintext: &[u8],
-    place: &[u8],
+    associated: &[u8],
 ) -> Result<Vec<u8>, SealError> {
     let mut blob = Vec::with_capacity(HEADER_BYTES + NONCE_LEN + plaintext.len() + AES_256_GCM.tag_len());
     blob.push(FORMAT);
     blob.extend(id.to_be_bytes());
-    let authenticated = [&blob[..], place].concat();
+    let authenticated = [&blob[..], associated].concat();
     // With room for the tag: it is appended in place, so no copy of the plaintext stays behind.
     let mut body = Zeroizing::new(Vec::with_capacity(plaintext.len() + AES_256_GCM.tag_len()));
     body.extend_from_slice(plaintext);
@@ -144,7 +144,7 @@ pub(crate) fn decrypt(
     key: &[u8; KEY_BYTES],
     id: u32,
     blob: &[u8],
-    place: &[u8],
+    associated: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, SealError> {
     let (needed, rest) = header(blob)?;
     if needed != id {
@@ -152,7 +152,7 @@ pub(crate) fn decrypt(
     }
     let (nonce, body) = rest.split_at_checked(NONCE_LEN).ok_or(SealError::Format)?;
     let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SealError::Format)?;
-    let authenticated = [&blob[..HEADER_BYTES], place].concat();
+    let authenticated = [&blob[..HEADER_BYTES], associated].concat();
     let mut body = Zeroizing::new(body.to_vec());
     let length = cipher(key)
         .open_in_place(nonce, Aad::from(authenticated), &mut body)

@@ -19,10 +19,10 @@ pub struct Task {
     pub step: Step,
     pub subject: Subject,
     pub target: Target,
-    /// The admin credentials; `Prepare` does without where values are generated.
+    /// The admin credentials. `Prepare` does not need them if Revolve generates the values.
     pub access: Option<Material>,
     pub key: Arc<dyn Seal>,
-    /// How many attempts of this step have failed, from the model: decides how long to wait after the next failure.
+    /// The number of failed attempts of this step, which determines the retry delay.
     pub failures: u32,
 }
 
@@ -40,7 +40,7 @@ impl Task {
         self.access.iter().chain(held.into_iter().map(|login| &login.material)).cloned().collect()
     }
 
-    /// Seals a new value for its place.
+    /// Encrypts a new value, with `place` as the associated data.
     pub(crate) fn seal(&self, material: &Material, place: &[u8]) -> Result<Ciphertext, Fault> {
         self.key.seal(&material.to_text(), place).map_err(|error| Fault::permanent(error.to_string()))
     }
@@ -54,7 +54,7 @@ impl Task {
 pub enum Subject {
     /// A version of a credential is replaced or ended.
     Rotation(Rotation),
-    /// A temporary user comes or goes.
+    /// A temporary user is created or removed.
     Grant(Grant),
 }
 
@@ -62,7 +62,8 @@ pub enum Subject {
 pub struct Rotation {
     pub credential: CredentialName,
     pub strategy: Strategy,
-    /// Whom the version before logs in as, also when its secret is destroyed: of two users in turn it is the other's turn.
+    /// The user of the previous version, even if its secret is destroyed. With alternating users, the other one is
+    /// next.
     pub former_user: Option<String>,
     /// The number the candidate gets; read by `Prepare`.
     pub next_version: u32,
@@ -74,20 +75,20 @@ pub struct Rotation {
     pub is_reverting: bool,
     /// The version before; `Probe` checks it and `Rollback` goes back to it.
     pub current: Option<OpenedVersion>,
-    /// The versions that must die; `Retire`, `Sever` and `ProveRefused` read them.
+    /// The versions to retire; read by `Retire`, `Sever` and `ProveRefused`.
     pub retiring: Vec<OpenedVersion>,
     /// Users that must be closed although no version has their password.
     pub inherited: Vec<String>,
     /// The credential is the administrative login itself.
     pub is_own_login: bool,
-    /// The version that must go on living at the target while others are ended: the candidate once it is installed,
-    /// or the active version when another is revoked. `None` when nothing is to be left alive.
+    /// The version that must keep working while others are retired: the candidate once it is installed, or the active
+    /// version when another is revoked. `None` if no version must keep working.
     pub survivor: Option<OpenedVersion>,
-    /// The stores beside `builtin`.
+    /// The stores other than `builtin`.
     pub placements: Vec<StorePlacement>,
-    /// Whom the versions log in as that are not destroyed.
+    /// The principals of all versions that are not destroyed.
     pub recorded: Vec<String>,
-    /// Passwords that the target lets end by themselves are to work until then.
+    /// If the target expires passwords, they must stay valid until this time.
     pub needed_until: Time,
     /// Use of an old version counts from this instant: its last sighting, or else the publication of the new version.
     pub watched_since: Time,
@@ -95,7 +96,7 @@ pub struct Rotation {
     pub last_used: Option<Time>,
     /// How long each value has to work, where a schedule says when the next one comes.
     pub lifetime: Option<Span>,
-    /// What was seen of versions, place by place.
+    /// The last observed status of each version at each place.
     pub places: BTreeMap<u32, Vec<AtPlace>>,
 }
 
@@ -110,15 +111,16 @@ pub enum InstallProgress {
 }
 
 impl Rotation {
-    /// Where a version is still owed its end, once it has ended elsewhere: there the next one of the same user may be in use.
+    /// Returns the places where a version has yet to be retired, if it is already refused at others. Those others must
+    /// be left alone, because the same user's next version may be in use there.
     #[must_use]
     pub fn owed_at(&self, version: u32) -> Option<Vec<String>> {
-        let at = |standing| {
+        let at = |status| {
             let places = self.places.get(&version).into_iter().flatten();
-            places.filter(move |at| at.found == standing).map(|at| at.place.clone())
+            places.filter(move |at| at.found == status).map(|at| at.place.clone())
         };
-        let owed: Vec<String> = at(PlaceStatus::NotReached).collect();
-        (!owed.is_empty() && at(PlaceStatus::Refused).next().is_some()).then_some(owed)
+        let pending: Vec<String> = at(PlaceStatus::NotReached).collect();
+        (!pending.is_empty() && at(PlaceStatus::Refused).next().is_some()).then_some(pending)
     }
 
     /// Whether the version in use was seen to work at a place.
@@ -137,15 +139,15 @@ pub struct OpenedVersion {
     pub login: Login,
 }
 
-/// One store that holds the credential, and what opens it.
+/// A store that holds the credential, with the secret to access it.
 #[derive(Clone, Debug)]
 pub struct StorePlacement {
     pub store: Store,
-    /// The opened access of the store; ambient credentials when absent.
+    /// The store's decrypted access secret. `None` uses ambient credentials.
     pub access: Option<SecretString>,
     /// The name of the secret there.
     pub path: String,
-    /// Further keys that are written there, and what each holds.
+    /// Additional keys to write, each with the template of its value.
     pub keys: BTreeMap<String, String>,
     pub claims: Claims,
 }
@@ -155,14 +157,14 @@ pub struct StorePlacement {
 pub struct Publication {
     pub credential: CredentialName,
     pub target: Target,
-    /// The admin credentials; nothing is changed there.
+    /// The admin credentials, used for reading only.
     pub access: Option<Material>,
     pub version: OpenedVersion,
-    /// Whether a rotation has written it: a value that was taken over stands where people have put it.
+    /// Whether a rotation has written it to the stores. An adopted value is wherever people have put it.
     pub is_written: bool,
-    /// Whom the credential logs in as.
+    /// The credential's users.
     pub users: Vec<String>,
-    /// The versions before, as far as their secrets are kept.
+    /// The earlier versions whose secrets are still kept.
     pub former: Vec<Login>,
     pub stores: Vec<StorePlacement>,
 }
@@ -176,7 +178,7 @@ impl Publication {
         self.access.clone().into_iter().chain(logins).chain(stores).collect()
     }
 
-    /// What one of the stores is to hold.
+    /// Returns the bundle that this store should hold.
     pub(crate) fn bundle(&self, placed: &StorePlacement) -> Result<Bundle, Fault> {
         let OpenedVersion { number, login } = &self.version;
         let bundle = Bundle::new(&self.credential, *number, &self.target, login)
@@ -190,9 +192,9 @@ pub struct Grant {
     pub id: GrantId,
     /// The role the temporary user becomes a member of, unless it has `may`.
     pub role: String,
-    /// Exactly what it may do, in place of a role.
+    /// Explicit permissions, instead of a role.
     pub may: Option<Permissions>,
-    /// Its role must not reach all data: it is for an autonomous identity, without an exception.
+    /// The grant is for an autonomous identity without an exception, so its role must not have access to all data.
     pub is_confined: bool,
     /// The temporary user and its password, once prepared; every step but `Prepare` needs it.
     pub login: Option<Login>,
@@ -204,12 +206,12 @@ pub struct Grant {
 #[derive(Clone, Debug)]
 pub struct Trial {
     pub target: Target,
-    /// The admin credentials; nothing is done with it.
+    /// The admin credentials. The probe does not use them.
     pub access: Option<Material>,
     pub login: Login,
 }
 
-/// What is asked of a target before anything is changed there.
+/// The input of a read-only check of a target.
 #[derive(Clone, Debug)]
 pub struct Check {
     pub target: Target,
@@ -223,11 +225,11 @@ pub struct Check {
     pub lifetime: Option<Span>,
     /// The ids of the credential's values, if the target issues them and may hold others.
     pub recorded: Option<Vec<String>>,
-    /// If there is one, the target is asked about this alone.
+    /// If set, only the template is checked.
     pub template: Option<TemplateAccess>,
 }
 
-/// What the leases of a template get; the fields are those of [`Grant`].
+/// The access that a template's leases get. The fields are those of [`Grant`].
 #[derive(Clone, Debug)]
 pub struct TemplateAccess {
     pub role: String,

@@ -1,5 +1,6 @@
 //! A thread pool for calls to targets and stores. A PostgreSQL login hashes the password thousands of times, which
-//! would delay heartbeats and writes on the threads that serve Raft and calls. A panic of a library ends the call alone.
+//! would delay heartbeats and writes on the threads that serve Raft and the API. A panic in a library fails only its
+//! call.
 
 use std::{any::Any, future::Future, num::NonZero, sync::LazyLock, thread::available_parallelism};
 
@@ -8,7 +9,7 @@ use rustix::{process::setpriority_process, thread::gettid};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How nice these threads are: when processors are scarce, Raft and calls go first.
+/// The nice value of these threads, so that Raft and the API take priority when CPU is scarce.
 const NICE: i32 = 10;
 
 static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
@@ -28,20 +29,22 @@ pub async fn run<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Fault> {
     AbortOnDropHandle::new(THREADS.spawn(work)).await.map_err(|error| {
-        let said = error.try_into_panic().map_or_else(|_| "it was ended".to_owned(), |panic| said(&*panic));
-        let what = format!("a fault of the program itself, please report it: {}", hide(&said, &secrets));
-        Fault { effect: Effect::Unknown, ..Fault::permanent(what) }
+        let cause = error
+            .try_into_panic()
+            .map_or_else(|_| "the task was cancelled".to_owned(), |panic| said(&*panic));
+        let message = format!("internal error, please report it: {}", hide(&cause, &secrets));
+        Fault { effect: Effect::Unknown, ..Fault::permanent(message) }
     })
 }
 
 fn said(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("without a word").to_owned()
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message").to_owned()
 }
 
 fn stand_back() {
     if let Err(error) = setpriority_process(Some(gettid()), NICE) {
-        tracing::debug!(%error, "logins at targets compete with calls for the processors");
+        tracing::debug!(%error, "failed to lower the priority of the target thread pool");
     }
 }
 
@@ -52,7 +55,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_runs_on_another_thread_and_ends_with_whoever_waits() {
+    async fn work_runs_on_another_thread_and_is_cancelled_with_its_caller() {
         let name = run(Vec::new(), async { std::thread::current().name().map(str::to_owned) }).await;
         assert_eq!(name.unwrap().as_deref(), Some("targets"));
 

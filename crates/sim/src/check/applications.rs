@@ -1,4 +1,4 @@
-//! Invariants of those who log in at the target: a rotation locks out neither an application nor Revolve itself.
+//! Invariants of the target's clients: a rotation locks out neither an application nor Revolve itself.
 
 use model::{
     State,

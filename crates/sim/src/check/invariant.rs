@@ -19,21 +19,21 @@ macro_rules! invariants {
 }
 
 invariants! {
-    /// A write that was acknowledged is in the history of every node, for ever.
+    /// An acknowledged write stays in the history of every node.
     AcknowledgedSurvive = "acknowledged-writes-survive";
-    /// A write that was said not to have been proposed is never committed.
+    /// A write that was reported as not proposed is never committed.
     RefusedStayOut = "unproposed-writes-stay-out";
     /// A linearizable read shows every write that was acknowledged before it began.
     ReadsAreFresh = "reads-are-fresh";
     /// No term has two leaders.
     OneLeaderPerTerm = "one-leader-per-term";
-    /// Who leads was chosen by a majority of those who take part.
+    /// A leader was elected by a majority of the members.
     MajorityChooses = "a-majority-chooses";
-    /// A number that a node was given is never given to another.
+    /// A node id is never reused.
     NumbersNeverReused = "numbers-never-reused";
     /// A removed node never becomes a member or leader again.
     RemovedStayOut = "removed-stay-out";
-    /// A node's term never goes back, not even over a crash.
+    /// A node's term never decreases, even across a crash.
     TermsNeverBack = "terms-never-back";
     /// Two logs with the same term at an index have the same entry there, after the same term.
     LogsMatch = "logs-match";
@@ -41,7 +41,7 @@ invariants! {
     SameEntries = "same-entries";
     /// All nodes have the same digest at the same index.
     SameDigests = "same-digests";
-    /// What a node has applied never goes back while it lives.
+    /// A node's applied index never decreases while it runs.
     AppliedNeverBack = "applied-never-back";
     /// No node stops by itself, and every node starts from what its disk holds.
     NodesGoOn = "nodes-go-on";
@@ -49,15 +49,15 @@ invariants! {
     TimeNeverBack = "time-never-back";
     /// Revisions are 1, 2, 3 … without a gap.
     DenseRevisions = "dense-revisions";
-    /// What a consumer was handed and has answered never goes back, and never passes what there is.
+    /// A consumer's delivered and acknowledged revisions never decrease, and never exceed the latest revision.
     CursorsNeverBack = "cursors-never-back";
-    /// A consumer is handed every event, once, in order.
+    /// A consumer receives every event, once, in order.
     FeedIsWhole = "feed-is-whole";
     /// A job has at most one attempt.
     OneAttempt = "one-attempt";
     /// Every attempt has a higher fence than all before it.
     FencesGrow = "fences-grow";
-    /// An outcome is taken under the fence of the attempt in flight, or of one that was called off, and no other.
+    /// An outcome is accepted only with the fence of the attempt in flight, or of a cancelled one.
     StaleOutcomesRefused = "stale-outcomes-are-refused";
     /// A credential has at most one rotation under way.
     OneRotation = "one-rotation";
@@ -67,11 +67,11 @@ invariants! {
     OneCandidate = "one-candidate";
     /// After a tick nothing is due any more.
     TicksLeaveNothing = "ticks-leave-nothing";
-    /// What has ended stays as it is.
+    /// A finished process never changes.
     EndsAreFinal = "ends-are-final";
-    /// A version that was revoked never lives again.
+    /// A revoked version never becomes live again.
     RevokedStayDead = "revoked-stay-dead";
-    /// Unless it is revoked, a version dies only when its successor was verified, or as a candidate taken back.
+    /// Unless it is revoked, a version ends only after its successor was verified, or as a rolled-back candidate.
     RetiredAfterVerified = "retired-after-verified";
     /// No grant is live at or after its end, or comes back.
     GrantsEnd = "grants-end";
@@ -83,9 +83,9 @@ invariants! {
     JobsKeepLogins = "jobs-keep-logins";
     /// The audit chain verifies.
     AuditVerifies = "audit-verifies";
-    /// Nothing is done at the target but under a fence whose intent was committed, for that job and step.
+    /// Every request to the target carries a fence whose intent was committed for that job and step.
     IntentBeforeEffect = "intent-before-effect";
-    /// While a credential has a version that holders should use, a version that lives logs in at the target.
+    /// While a credential has a version that consumers should use, some live version logs in at the target.
     SomethingLogsIn = "something-logs-in";
     /// A password that Revolve was never given works until a candidate is installed for its user, or its credential is revoked.
     UnadoptedLoginsWork = "unadopted-logins-work";
@@ -94,13 +94,13 @@ invariants! {
     ConsumersKeepLogins = "consumers-keep-logins";
     /// No step disables the administrative user or cuts its sessions.
     AdminStaysEnabled = "admin-stays-enabled";
-    /// What consumers read was verified at the target before.
+    /// A published secret was first verified at the target.
     PublishedWasVerified = "published-was-verified";
-    /// What was proven refused is never accepted again.
+    /// A version that was proven refused is never accepted again.
     DestroyedIsRefused = "destroyed-is-refused";
-    /// No session goes on that was opened with a version that was proven refused.
+    /// No session remains that was opened with a version that was proven refused.
     SessionsAreCut = "sessions-are-cut";
-    /// When faults have ended, everything that is owed comes to its end, and all nodes agree.
+    /// After faults end, all pending work completes and all nodes agree.
     Settles = "settles";
     /// In the end the target accepts what the model says, and nothing else.
     TargetAgrees = "target-agrees";

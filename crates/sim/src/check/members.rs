@@ -36,8 +36,8 @@ pub(super) fn decided(book: &mut Book, command: &Command, outcome: &Outcome) -> 
     holds(is_new, Invariant::NumbersNeverReused, || format!("{node} was given to another before"))
 }
 
-/// A node leads in a term in which no other was seen to lead: the majority that has chosen it is one of those who take
-/// part. Votes are counted when they are on the disk, whether they arrive or not.
+/// Checks that the first leader seen in a term was elected by a majority of the current members. Votes count once they
+/// are on disk, whether or not they arrive.
 pub(super) fn elected(book: &Book, leader: NodeId, term: u64) -> Verdict {
     holds(!book.gone.contains(&leader), Invariant::RemovedStayOut, || {
         format!("{leader} was turned out and leads in term {term}")

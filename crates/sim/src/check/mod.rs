@@ -40,27 +40,27 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// The checker of one world. Clones are the same.
+/// A shared handle to the invariant checker of one run.
 #[derive(Clone)]
 pub(crate) struct Checker(Arc<CheckerState>);
 
 struct CheckerState {
     book: Mutex<Book>,
     trace: Trace,
-    /// Says that a write was acknowledged, or that a node stands otherwise.
+    /// Notified when a write is acknowledged or a node's Raft status changes.
     moment: Notify,
-    /// Says that a leader has begun to change the voters.
+    /// Notified when a leader starts to change the voters.
     change: Notify,
 }
 
-/// What a node was last seen to do.
+/// The last observed state of a node.
 #[derive(Default)]
 struct NodeObservation {
     applied: Option<u64>,
     term: u64,
 }
 
-/// Everything that is remembered of a world.
+/// The history that the checker keeps of a run.
 #[derive(Default)]
 struct Book {
     reference: State,
@@ -70,7 +70,7 @@ struct Book {
     passed: BTreeMap<u64, (u64, Digest)>,
     nodes: BTreeMap<NodeId, NodeObservation>,
     leaders: BTreeMap<u64, NodeId>,
-    /// Who has voted for whom, by term.
+    /// The votes cast, by term.
     votes: BTreeMap<u64, BTreeMap<NodeId, NodeId>>,
     /// The membership that was committed last.
     membership: Membership,
@@ -83,25 +83,25 @@ struct Book {
     changing: Option<NodeId>,
     /// Removed nodes that have left the membership.
     gone: BTreeSet<NodeId>,
-    /// What every log has held: by index and term, the payload's checksum and the term before.
+    /// Every entry seen in any log, by index and term: the payload's checksum and the previous entry's term.
     entries: BTreeMap<(u64, u64), (u64, Option<u64>)>,
     /// Intents by fence.
     begun: BTreeMap<u64, (Job, Step)>,
     /// Rotations started for a due instant.
     fired: BTreeSet<(ScheduleName, Time)>,
-    /// How versions that were proven refused had logged in.
+    /// The logins of versions that were proven refused.
     destroyed: BTreeSet<(String, Secret)>,
     /// What the required consumer logs in with.
     held: BTreeMap<CredentialName, applications::HeldLogin>,
-    /// Where in the audit log each client's write stands, by its unique actor, and whether it was refused.
+    /// The audit log position of each client write, by its unique actor, and whether it was refused.
     written: BTreeMap<String, (u64, bool)>,
-    /// Acknowledged writes: the place of the last one in the audit log.
+    /// The audit log position of the last acknowledged write.
     acknowledged: u64,
     acks: Vec<(String, u64)>,
-    /// Writes said not to have been proposed.
+    /// Writes that were reported as not proposed.
     unproposed: BTreeSet<String>,
     commands: u64,
-    /// How often each situation that a promise is about has come up.
+    /// How often each situation that an invariant covers has occurred.
     situations: BTreeMap<&'static str, u64>,
     violation: Option<Violation>,
 }
@@ -126,7 +126,7 @@ impl Checker {
         Arc::clone(&self.0) as Arc<dyn Observer>
     }
 
-    /// The first promise that was broken.
+    /// Returns the first invariant violation.
     pub(crate) fn violation(&self) -> Option<Violation> {
         lock(&self.0.book).violation.clone()
     }
@@ -164,7 +164,7 @@ impl Checker {
         lock(&self.0.book).gone.contains(&node)
     }
 
-    /// A promise was broken. The first one counts.
+    /// Records a violation. Only the first one is kept.
     pub(crate) fn fail(&self, invariant: Invariant, detail: String) {
         self.0.judge(|_| Err(Violation { invariant, detail }));
     }
@@ -179,7 +179,7 @@ impl Checker {
         lock(&self.0.book).nodes.remove(&node);
     }
 
-    /// The cluster begins with a state that was put back, which stands for all entries up to `index`.
+    /// Starts from a restored state, which replaces all entries up to `index`.
     pub(crate) fn begins_with(&self, state: State, index: u64) {
         let mut book = lock(&self.0.book);
         (book.reference, book.next) = (state, index + 1);
@@ -190,7 +190,7 @@ impl Checker {
         lock(&self.0.book).membership.clone()
     }
 
-    /// A client's write, in the name of an actor used for nothing else, was acknowledged.
+    /// Records that a client's write was acknowledged. `actor` is unique to that write.
     pub(crate) fn acknowledged(&self, actor: &str, outcome: &Outcome) {
         self.0.judge(|book| {
             let Some(&(sequence, refused)) = book.written.get(actor) else {
@@ -206,12 +206,12 @@ impl Checker {
         self.0.moment.notify_one();
     }
 
-    /// Waits until a write is acknowledged or a node stands otherwise. For one who waits.
+    /// Waits until a write is acknowledged or a node's Raft status changes. Supports a single waiter.
     pub(crate) async fn moment(&self) {
         self.0.moment.notified().await;
     }
 
-    /// Waits until a leader begins to change the voters, and gives it. For one who waits.
+    /// Waits until a leader starts to change the voters, and returns that leader. Supports a single waiter.
     pub(crate) async fn change_begun(&self) -> NodeId {
         let before = lock(&self.0.book).changes;
         loop {
@@ -232,7 +232,7 @@ impl Checker {
         });
     }
 
-    /// What a read that begins now must show at least: a place in the audit log.
+    /// Returns the audit log position that a read starting now must include.
     pub(crate) fn freshness(&self) -> u64 {
         lock(&self.0.book).acknowledged
     }
@@ -247,7 +247,7 @@ impl Checker {
         });
     }
 
-    /// A consumer was handed these revisions after `cursor`.
+    /// Checks the revisions delivered to a consumer after `cursor`.
     pub(crate) fn handed(&self, consumer: &str, cursor: u64, revisions: &[u64]) {
         self.0.judge(|_| {
             let whole = revisions.iter().copied().eq(cursor + 1..=cursor + revisions.len() as u64);
@@ -257,7 +257,7 @@ impl Checker {
         });
     }
 
-    /// Something was done at the target, which now holds `holdings`.
+    /// Checks a request that the target has executed, leaving it with `holdings`.
     pub(crate) fn effect(&self, job: Job, fence: u64, request: &Request, holdings: &Holdings) {
         self.0.judge(|book| {
             target::check(book, job, fence, request, holdings)?;
@@ -270,7 +270,7 @@ impl Checker {
         applications::switch_to_current(&mut lock(&self.0.book), credential);
     }
 
-    /// The world has come to its end: `states` are those of all nodes.
+    /// Checks the final `states` of all nodes.
     pub(crate) fn ended(&self, states: &[(NodeId, Arc<State>)], holdings: &Holdings) {
         self.0.judge(|book| end::check(book, states, holdings));
     }

@@ -6,14 +6,14 @@ use model::{command::Command, name::NodeId, outcome};
 use super::{Book, Invariant, Verdict, broken, holds, members, step};
 use crate::trace::Trace;
 
-/// How clients' actors begin; each is used for one write alone.
+/// The prefix of clients' actor names. Each name is used for a single write.
 pub(crate) const CLIENT: &str = "client-";
 
 pub(super) fn appended(book: &mut Book, node: NodeId, entry: AppendedEntry) -> Verdict {
     let AppendedEntry { index, term, before, checksum, begins_change } = entry;
     let Some((known, known_before)) = book.entries.get_mut(&(index, term)) else {
         book.entries.insert((index, term), (checksum, before));
-        // The log of the leader has it first.
+        // The entry appears in the leader's log first.
         if begins_change {
             book.changes += 1;
             book.changing = Some(node);
@@ -59,7 +59,7 @@ pub(super) fn applied(
     })
 }
 
-/// The reference applies one more entry.
+/// Applies one more entry to the reference state.
 fn advance(book: &mut Book, trace: &Trace, entry: &CommittedEntry) -> Verdict {
     holds(entry.index == book.next, Invariant::SameEntries, || {
         format!("entry {} came after {}", entry.index, book.next)
@@ -67,7 +67,7 @@ fn advance(book: &mut Book, trace: &Trace, entry: &CommittedEntry) -> Verdict {
     for stamped in &entry.commands {
         let before = book.reference.clone();
         let outcome = book.reference.apply(stamped);
-        // What is touched is kept by nodes alone.
+        // Only the nodes need the record of touched rows.
         book.reference.drain_changes();
         book.commands += 1;
         let (action, actor) = (stamped.command.action(), &stamped.actor);

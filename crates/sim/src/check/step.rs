@@ -53,7 +53,7 @@ pub(super) fn check(
     holds(!ticked || due.is_none(), Invariant::TicksLeaveNothing, || format!("{due:?} is due still"))
 }
 
-/// New records follow the old ones, each bound to the one before.
+/// Checks that new audit records follow the old ones, each chained to its predecessor.
 fn audit_grows(before: &State, after: &State) -> Verdict {
     let mut last = before.audit_head();
     for record in after.audit().range(last.sequence + 1..) {
@@ -109,7 +109,7 @@ fn progress(state: &State, job: Job) -> Option<&Progress> {
     }
 }
 
-/// The attempt in flight, and the one that was called off.
+/// Returns the fences of the attempt in flight and of the cancelled one.
 fn fences(state: &State, job: Job) -> [Option<u64>; 2] {
     let in_flight = attempt(state, job).map(|attempt| attempt.fence);
     let called_off = progress(state, job).and_then(|progress| progress.retry.called_off);
@@ -200,7 +200,7 @@ fn death(before: &State, version: &Version, command: &Command) -> Verdict {
 fn grants(before: &State, after: &State, command: &Command) -> Verdict {
     for (id, new) in after.grants().iter() {
         let over = new.expires.is_some_and(|end| end <= after.now());
-        // Between its end and the tick that says so it permits nothing, which is asked of the row itself.
+        // Between its expiry and the tick that records it, a grant must permit nothing, so check the row itself.
         let ticked = matches!(command, Command::Tick(_)) && new.stage <= GrantStage::Active;
         let lives = over && (ticked || new.is_live(after.now()));
         let old = before.grants().get(id);

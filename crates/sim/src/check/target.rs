@@ -37,7 +37,7 @@ pub(super) fn check(book: &Book, job: Job, fence: u64, request: &Request, holdin
     Ok(())
 }
 
-/// Whether a step may ask this of the target.
+/// Whether a step may send this request to the target.
 fn may(step: Step, request: &Request) -> bool {
     match request {
         Request::Probe { .. } => {
@@ -63,7 +63,7 @@ fn may(step: Step, request: &Request) -> bool {
     }
 }
 
-/// While a credential has a current version, one that lives must log in.
+/// While a credential has a current version, some live version must log in.
 pub(super) fn something_logs_in(state: &State, holdings: &Holdings, request: &Request) -> Verdict {
     for credential in state.credentials().values().filter(|row| row.current.is_some()) {
         let alive = state

@@ -1,5 +1,5 @@
-//! Invariants of what waits and what must not: windows, freezes, jobs and revocations. They are worked out here from
-//! what was declared, without the model's own calendar.
+//! Invariants of windows, freezes, jobs and revocations: which operations must wait, and which must not. They are
+//! derived from the declarations, independently of the model's calendar.
 
 use model::{
     State, caps,
@@ -109,7 +109,7 @@ fn is_taken_back(state: &State, job: &ConsumerJob) -> bool {
     rotation.is_some_and(|row| row.stage == Stage::Rollback && row.to == Some(job.version))
 }
 
-/// What it names has ended when the command returns, and a rotation is on its way to the target.
+/// Checks that the revoked subject has ended when the command returns, and that a rotation is pending for the target.
 fn revocation(book: &mut Book, before: &State, after: &State, revoke: &Revoke) -> Verdict {
     let (credential, number) = match &revoke.subject {
         _ if revoke.code == ReasonCode::Hold => return Ok(()),
@@ -149,7 +149,7 @@ fn keeps_login(book: &mut Book, job: &ConsumerJob, after: &State, command: &Comm
     })
 }
 
-/// The jobs whose version lives.
+/// Returns the jobs whose version is live.
 fn running(state: &State) -> impl Iterator<Item = (&ConsumerJob, &Version)> {
     state.consumer_jobs().values().filter_map(|job| {
         let version = state.versions().get(&(job.credential.clone(), job.version))?;
@@ -164,7 +164,7 @@ fn has_one_value(state: &State, job: &ConsumerJob) -> bool {
         .is_some_and(|it| matches!(it.strategy, Strategy::SingleUser { .. }))
 }
 
-/// What forbids the schedule of a credential to start a rotation now.
+/// Returns the reason, if any, why a credential's schedule must not start a rotation now.
 fn closed_by(state: &State, credential: &CredentialName) -> Option<&'static str> {
     let (now, target) = (written(state.now()), &state.credentials().get(credential)?.target);
     let mut freezes = state

@@ -1,4 +1,5 @@
-//! Security event tokens that are posted to their receiver (RFC 8935): one request for each, until it has answered.
+//! Push delivery of security event tokens (RFC 8935). Each token is posted on its own, and retried until the receiver
+//! accepts or rejects it.
 
 use provider_sdk::http::Http;
 use reqwest::{
@@ -10,10 +11,10 @@ use serde::Deserialize;
 
 use super::{plain, webhook::DeliveryError};
 
-/// Errors that pass once the credentials are fixed or the key set is read again.
+/// Error codes that clear once the credentials are fixed or the receiver reloads the key set.
 const TRANSIENT: [&str; 3] = ["authentication_failed", "access_denied", "invalid_key"];
 
-/// What the receiver says of a token.
+/// The receiver's verdict on a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Taken(StatusCode),
@@ -38,7 +39,7 @@ impl SetError {
         TRANSIENT.contains(&self.err.as_str())
     }
 
-    /// For people, in one line.
+    /// Returns a one-line description.
     #[must_use]
     pub fn text(&self) -> String {
         let words = [Some(&self.err), self.title.as_ref(), self.description.as_ref(), self.detail.as_ref()];
@@ -66,13 +67,13 @@ pub async fn post(
     }
     let reply = http.send(request).await.map_err(|fault| DeliveryError::new(plain(&fault.message)))?;
     match reply.status {
-        taken if taken.is_success() => Ok(Answer::Taken(taken)),
+        status if status.is_success() => Ok(Answer::Taken(status)),
         StatusCode::BAD_REQUEST => {
-            let said: SetError = serde_json::from_slice(&reply.body).unwrap_or_default();
-            let why = plain(format!("HTTP 400: {}", said.text()).trim_end_matches(": "));
+            let error: SetError = serde_json::from_slice(&reply.body).unwrap_or_default();
+            let reason = plain(format!("HTTP 400: {}", error.text()).trim_end_matches(": "));
             // Without `err`, a proxy has answered.
-            let is_final = !said.err.is_empty() && !said.is_transient();
-            if is_final { Ok(Answer::Refused(why)) } else { Err(DeliveryError::new(why)) }
+            let is_final = !error.err.is_empty() && !error.is_transient();
+            if is_final { Ok(Answer::Refused(reason)) } else { Err(DeliveryError::new(reason)) }
         }
         _ => Err(DeliveryError::of(&reply)),
     }

@@ -1,5 +1,5 @@
-//! Webhooks as Standard Webhooks 1.0 has them (github.com/standard-webhooks/standard-webhooks): one signed request for each message,
-//! repeated under the same id until it is answered with 2xx.
+//! Webhook delivery per Standard Webhooks 1.0 (github.com/standard-webhooks/standard-webhooks). Each message is one
+//! signed request, retried with the same id until the response is 2xx.
 
 use std::time::Duration;
 
@@ -22,9 +22,8 @@ use zeroize::Zeroizing;
 
 use super::plain;
 
-/// How long one request may take.
 pub const ANSWERED_WITHIN: Duration = Duration::from_secs(15);
-/// The waits after the first failures; the last one is repeated.
+/// The delays after the first failures. The last one repeats.
 const WAITS: [Duration; 5] = [
     Duration::from_millis(200),
     Duration::from_secs(1),
@@ -32,22 +31,21 @@ const WAITS: [Duration; 5] = [
     Duration::from_secs(15),
     Duration::from_secs(60),
 ];
-/// In a long outage, each wait is this part of the time that it has lasted.
+/// In a long outage, each delay is this fraction of the outage so far.
 const PART_OF_OUTAGE: f64 = 0.2;
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 3_600);
-/// Longest wait that a receiver may ask for.
+/// The cap on a receiver's `Retry-After`.
 const LONGEST_ASKED_WAIT: Duration = Duration::from_secs(600);
 /// Lengthens a delay by up to this fraction, so that retries do not hit a recovering receiver together.
 const JITTER: f64 = 0.25;
-/// What secrets may begin with.
+/// The optional prefix of a secret.
 const PREFIX: &str = "whsec_";
-/// How many bytes a secret has.
 const BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 const GENERATED_BYTES: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The same for each repetition.
+    /// Stays the same across retries.
     pub id: String,
     /// JSON.
     pub body: String,
@@ -73,11 +71,11 @@ pub enum SigningKeyError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeliveryError {
-    /// For people: the same for the same cause, without the address.
+    /// A human-readable reason. It omits the address, and is the same for the same cause.
     pub why: String,
-    /// The wait that the receiver asks for.
+    /// The receiver's `Retry-After`.
     pub retry_after: Option<Duration>,
-    /// The receiver has answered 410: it wants no more messages.
+    /// The receiver responded with 410 and wants no more messages.
     pub is_gone: bool,
 }
 
@@ -94,7 +92,7 @@ impl DeliveryError {
         Self { why, retry_after: None, is_gone: false }
     }
 
-    /// For an answer that is not 2xx.
+    /// Converts a response that is not 2xx.
     pub(super) fn of(reply: &Reply) -> Self {
         let redirects = if reply.status.is_redirection() { ", and redirects are not followed" } else { "" };
         Self {
@@ -117,14 +115,14 @@ impl SigningKey {
         Ok(Self::Hmac(Box::new(hmac::Key::new(hmac::HMAC_SHA256, &bytes))))
     }
 
-    /// The secret among what a version of a credential consists of.
+    /// Takes the secret from a credential version: its password, or else its first secret.
     pub fn of(material: &Material) -> Result<Self, SigningKeyError> {
         let only = || material.iter().next().map_or("", |(_, secret)| secret.expose_secret());
         let password = material.get(PASSWORD);
         Self::read(if password.is_empty() { only() } else { password })
     }
 
-    /// Whether values that are generated like this can sign.
+    /// Whether secrets generated with `policy` are valid signing keys.
     #[must_use]
     pub fn fits(policy: &SecretPolicy) -> bool {
         // Four characters are three bytes.
@@ -141,7 +139,7 @@ impl SigningKey {
     }
 }
 
-/// `name`, such as `event-7`, with a digest of all that sets the message apart from others of that name.
+/// Appends a digest of `parts` to `name`, such as `event-7`, to distinguish messages with the same name.
 #[must_use]
 pub fn message_id(name: &str, parts: &[&[u8]]) -> String {
     let mut context = digest::Context::new(&digest::SHA256);
@@ -188,27 +186,30 @@ pub async fn post(
     if reply.status.is_success() { Ok(receipt(&reply.body)) } else { Err(DeliveryError::of(&reply)) }
 }
 
-/// The wait after one more failure, when `count` have gone before it. `chance` lies between 0 and 1.
+/// Returns the retry delay for a failure that follows `count` earlier ones. `random` is between 0 and 1.
 #[must_use]
-pub fn delay(count: usize, asked: Option<Duration>, chance: f64) -> Duration {
+pub fn delay(count: usize, retry_after: Option<Duration>, random: f64) -> Duration {
     let planned = WAITS[count.min(WAITS.len() - 1)];
-    let asked = asked.unwrap_or_default().min(LONGEST_ASKED_WAIT);
-    planned.max(asked).mul_f64(1.0 + JITTER * chance.clamp(0.0, 1.0))
+    let retry_after = retry_after.unwrap_or_default().min(LONGEST_ASKED_WAIT);
+    planned.max(retry_after).mul_f64(1.0 + JITTER * random.clamp(0.0, 1.0))
 }
 
-/// The least wait when delivery has failed for so long. It does not depend on a count, which a new leader would not know.
+/// Returns the minimum delay during an outage. It uses the duration, because a new leader does not know the failure
+/// count.
 #[must_use]
-pub fn delay_in_outage(lasted: Duration, chance: f64) -> Duration {
-    lasted.mul_f64(PART_OF_OUTAGE * (1.0 + JITTER * chance.clamp(0.0, 1.0))).min(LONGEST_WAIT)
+pub fn delay_in_outage(outage: Duration, random: f64) -> Duration {
+    outage.mul_f64(PART_OF_OUTAGE * (1.0 + JITTER * random.clamp(0.0, 1.0))).min(LONGEST_WAIT)
 }
 
 /// Anything but a known stage counts as delivered.
 fn receipt(body: &[u8]) -> Receipt {
-    let said: ResponseBody = serde_json::from_slice(body).unwrap_or_default();
-    match said.stage.as_str() {
+    let response: ResponseBody = serde_json::from_slice(body).unwrap_or_default();
+    match response.stage.as_str() {
         "enforced" => Receipt::Enforced,
-        "failed" if said.detail.trim().is_empty() => Receipt::Failed { detail: "it does not say why".into() },
-        "failed" => Receipt::Failed { detail: plain(&said.detail) },
+        "failed" if response.detail.trim().is_empty() => {
+            Receipt::Failed { detail: "it does not say why".into() }
+        }
+        "failed" => Receipt::Failed { detail: plain(&response.detail) },
         _ => Receipt::Received,
     }
 }
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_repeated_as_planned_and_later_when_asked() {
+    fn delays_follow_the_schedule_and_respect_retry_after() {
         let waits =
             |chance| [0, 1, 2, 3, 4, 5, usize::MAX].map(|count| delay(count, None, chance).as_millis());
         assert_eq!(waits(0.0), [200, 1_000, 5_000, 15_000, 60_000, 60_000, 60_000]);
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_how_far_the_receiver_is() {
+    fn the_response_body_determines_the_receipt() {
         let failed = |detail: &str| Receipt::Failed { detail: detail.into() };
         for (body, expected) in [
             ("", Receipt::Received),
@@ -301,7 +302,7 @@ mod tests {
         assert_eq!(plain(&"ü".repeat(2_000)).len(), caps::TEXT_BYTES);
     }
 
-    /// Posts to a receiver that answers once in these words, and returns what it was sent as well.
+    /// Posts to a receiver that sends this response once. Also returns the request that it received.
     async fn answered(answer: String) -> (String, Result<Receipt, DeliveryError>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_taken_says_why_and_when_to_come_again() {
+    async fn a_failed_delivery_has_a_reason_and_retry_after() {
         let busy = "HTTP/1.1 503 Busy\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n";
         let expected = DeliveryError {
             retry_after: Some(Duration::from_secs(7)),

@@ -1,4 +1,4 @@
-//! The keys of holders. The programs `age` and `gpg` do all encryption, and reach hardware keys. Shares pass through pipes.
+//! Holders' keys. The `age` and `gpg` binaries do all encryption and access hardware keys. Shares pass through pipes.
 
 use std::{
     fs, io,
@@ -15,7 +15,7 @@ use super::{EnvelopeError, invalid};
 
 const PGP_BEGINS: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 const ENCRYPT_WITHIN: Duration = Duration::from_secs(10);
-/// The most characters of a program's complaint to pass on.
+/// The maximum length of an error from `age` or `gpg` that is passed on.
 const COMPLAINT_CHARS: usize = 400;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -33,8 +33,10 @@ impl PublicKey {
             ));
         }
         if text.len() > caps::HOLDER_KEY_BYTES {
-            let most = caps::HOLDER_KEY_BYTES;
-            return Err(invalid(format!("it has over {most} bytes: try `--export-options export-minimal`")));
+            let max_bytes = caps::HOLDER_KEY_BYTES;
+            return Err(invalid(format!(
+                "it has over {max_bytes} bytes: try `--export-options export-minimal`"
+            )));
         }
         let lines: Vec<&str> = text.trim_start_matches('\u{feff}').trim().lines().map(str::trim).collect();
         if lines.first() == Some(&PGP_BEGINS) {
@@ -60,7 +62,7 @@ impl PublicKey {
         matches!(self, Self::Pgp(_))
     }
 
-    /// What its owner knows it by. Fails unless a share can be encrypted to it here.
+    /// Returns the key's fingerprint, or the age recipient. Fails if this host cannot encrypt to the key.
     pub async fn fingerprint(&self) -> Result<String, EnvelopeError> {
         self.encrypt(b"trial").await?;
         let key = match self {
@@ -93,7 +95,7 @@ impl PublicKey {
     }
 }
 
-/// Runs on a holder's machine, and leaves the terminal to the program, which may ask for a PIN or a touch.
+/// Runs on a holder's host. The subprocess inherits the terminal, because it may prompt for a PIN or a touch.
 pub(super) fn decrypt(
     ciphertext: &[u8],
     is_pgp: bool,
@@ -120,7 +122,7 @@ async fn list(key: &str) -> Result<String, EnvelopeError> {
     Ok(String::from_utf8_lossy(&gpg(key, &["--with-colons", "--show-keys"], &[]).await?).into_owned())
 }
 
-/// Encryption ends with the primary key, or earlier with the last valid key that can encrypt.
+/// Returns the expiry of the primary key, or of the last valid encryption key if that is earlier.
 pub(super) fn encryption_expiry(listed: &str) -> Option<Time> {
     let (mut primary, mut encrypting) = (Time::MAX, None);
     for line in listed.lines() {
@@ -144,28 +146,29 @@ pub(super) fn encryption_expiry(listed: &str) -> Option<Time> {
 /// Runs `gpg` in an empty home, with the file of `key` as its last argument.
 async fn gpg(key: &str, arguments: &[&str], input: &[u8]) -> Result<Vec<u8>, EnvelopeError> {
     let home = tempfile::tempdir().and_then(|home| fs::write(home.path().join("key"), key).map(|()| home));
-    let home =
-        home.map_err(|error| EnvelopeError::Program(format!("no temporary folder for `gpg`: {error}")))?;
-    let alone =
+    let home = home.map_err(|error| {
+        EnvelopeError::Program(format!("failed to create a temporary directory for `gpg`: {error}"))
+    })?;
+    let isolation_flags =
         ["--homedir=.", "--no-options", "--no-autostart", "--batch", "--quiet", "--no-permission-warning"];
-    run("gpg", &[&alone[..], arguments, &["key"]].concat(), home.path(), input).await
+    run("gpg", &[&isolation_flags[..], arguments, &["key"]].concat(), home.path(), input).await
 }
 
 async fn run(
     program: &str,
     arguments: &[&str],
-    folder: &Path,
+    directory: &Path,
     input: &[u8],
 ) -> Result<Vec<u8>, EnvelopeError> {
     let mut command = Command::new(program);
-    command.args(arguments).current_dir(folder).kill_on_drop(true);
+    command.args(arguments).current_dir(directory).kill_on_drop(true);
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let running = async {
         let mut child = command.spawn()?;
         let written = child.stdin.take().expect("it is piped").write_all(input).await;
         let output = child.wait_with_output().await?;
-        // A program that refuses the key reads nothing, and says why.
+        // A subprocess that rejects the key exits without reading its input. Report its error, not the failed write.
         if output.status.success() { written.map(|()| output) } else { Ok(output) }
     };
     let output = timeout(ENCRYPT_WITHIN, running).await.unwrap_or_else(|late| Err(late.into()));
@@ -176,10 +179,10 @@ fn output_of(program: &str, output: io::Result<Output>) -> Result<Vec<u8>, Envel
     let message = match output {
         Ok(output) if output.status.success() => return Ok(output.stdout),
         Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let said: String =
-                said.lines().next().unwrap_or("see above").chars().take(COMPLAINT_CHARS).collect();
-            format!("`{program}` failed: {}", said.replace(char::is_control, " "))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let stderr: String =
+                stderr.lines().next().unwrap_or("see above").chars().take(COMPLAINT_CHARS).collect();
+            format!("`{program}` failed: {}", stderr.replace(char::is_control, " "))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             format!("`{program}` is not installed: the nodes need it to seal, and holders to open")

@@ -1,5 +1,6 @@
-//! Envelopes as people hold them. A password is split by Shamir's scheme, and each share is encrypted to its holder by `age` or
-//! `gpg`. Beside it each holder gets a share of a proof, so that a drill never brings shares of the password together.
+//! Printing and opening of envelopes. The password is split with Shamir's secret sharing, and each share is encrypted
+//! to its holder by `age` or `gpg`. Each holder also gets a share of a proof, so that a drill never combines password
+//! shares.
 
 mod key;
 mod paper;
@@ -39,20 +40,20 @@ pub enum EnvelopeError {
     Typo { line: usize, label: String },
     #[error("line `{0}` is missing")]
     Missing(String),
-    #[error("line `{0}` stands twice, with different content")]
+    #[error("line `{0}` appears twice, with different content")]
     Mixed(String),
     #[error("{0}")]
     Invalid(String),
-    /// `age` or `gpg` is missing, or has refused.
+    /// `age` or `gpg` is missing or failed.
     #[error("{0}")]
     Program(String),
 }
 
-/// What anybody can read in an envelope.
+/// The unencrypted part of an envelope.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     format: u8,
-    /// Tells printings apart, because their shares do not combine.
+    /// Identifies the printing. Shares of different printings cannot be combined.
     serial: [u8; 4],
     pub id: GrantId,
     pub username: String,
@@ -60,11 +61,11 @@ pub struct Header {
     pub threshold: u8,
     pub holders: Vec<String>,
     provider: String,
-    /// How the target is reached.
+    /// The target's connection parameters.
     address: BTreeMap<String, String>,
 }
 
-/// An envelope that was read back. The parts of absent holders may be left out.
+/// A parsed envelope. The parts of absent holders may be missing.
 #[derive(Debug)]
 pub struct Printing {
     pub header: Header,
@@ -83,10 +84,10 @@ pub enum Purpose {
     Drill,
 }
 
-/// What one holder contributes.
+/// One holder's decrypted share.
 #[derive(Serialize, Deserialize)]
 pub struct Share {
-    /// The digest of the header that it was sealed with. A changed address therefore gets no password.
+    /// The digest of the header that it was sealed with, so that a tampered address never receives the password.
     header: [u8; DIGEST_BYTES],
     purpose: Purpose,
     /// The holder's number, then the share itself.
@@ -99,7 +100,7 @@ impl Drop for Share {
     }
 }
 
-/// Splits and encrypts the password anew, and returns the text of the envelope.
+/// Splits the password into fresh encrypted shares, and returns the text of the envelope.
 pub async fn print(
     grant: &Grant,
     envelope: &Envelope,
@@ -152,7 +153,7 @@ pub async fn expiring_keys(holders: &[Holder], end: Time) -> Result<Vec<Expiring
     Ok(found)
 }
 
-/// What a drill yields. The password does not follow from it.
+/// Returns the proof that a successful drill yields. The password cannot be derived from it.
 #[must_use]
 pub fn drill_proof(password: &SecretString) -> String {
     hex::encode(proof(password))
@@ -183,7 +184,7 @@ fn invalid(message: impl Into<String>) -> EnvelopeError {
 }
 
 impl EnvelopeError {
-    /// Names the holder whose key it is about.
+    /// Prefixes the message with the holder whose key failed.
     #[must_use]
     pub fn of(self, holder: &str) -> Self {
         Self::Program(format!("the key of `{}`: {self}", holder.escape_debug()))
@@ -207,7 +208,7 @@ impl Printing {
         Ok(Self { header: page.part(HEADER)?, parts: parts.collect::<Result<_, EnvelopeError>>()? })
     }
 
-    /// Decrypts one holder's share. `secret_key` is an age identity file, or a GnuPG folder other than the usual one.
+    /// Decrypts one holder's share. `secret_key` is an age identity file, or a non-default GnuPG home directory.
     pub fn share(
         &self,
         holder: &str,
@@ -217,13 +218,16 @@ impl Printing {
         let mut holders = (1..=u8::MAX).zip(&self.header.holders);
         let Some((number, _)) = holders.find(|(_, name)| name.eq_ignore_ascii_case(holder)) else {
             let all = self.header.holders.join(", ");
-            return Err(invalid(format!("`{holder}` is no holder; they are {}", all.escape_debug())));
+            return Err(invalid(format!(
+                "`{holder}` is not a holder; the holders are {}",
+                all.escape_debug()
+            )));
         };
         let part = self.parts.get(&number).ok_or_else(|| EnvelopeError::Missing(paper::label(number, 1)))?;
         let plain =
             key::decrypt(&part.ciphertext, part.is_pgp, secret_key).map_err(|error| error.of(holder))?;
         let share =
-            Share::from_plain(&plain, purpose).ok_or_else(|| invalid("what was decrypted is no share"))?;
+            Share::from_plain(&plain, purpose).ok_or_else(|| invalid("the decrypted data is not a share"))?;
         self.check(&share, purpose).map(|()| share)
     }
 
@@ -275,7 +279,7 @@ impl Share {
         paper::write(SHARE, self).into()
     }
 
-    /// Picks from what [`split`] gave one holder.
+    /// Extracts the share for `purpose` from one holder's output of [`split`].
     fn from_plain(plain: &[u8], purpose: Purpose) -> Option<Self> {
         let (header, points) = plain.split_first_chunk()?;
         let (drill, opening) = points.split_at_checked(1 + DIGEST_BYTES)?;

@@ -1,4 +1,4 @@
-//! Bytes as lines that a person can type back: `PART.LINE`, groups of Crockford's base 32, and a checksum of the line.
+//! Encodes bytes as lines that a person can type back: `PART.LINE`, groups of Crockford's base 32, and a line checksum.
 //! Case, spacing, line ends and the order of lines do not matter.
 
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -62,9 +62,10 @@ impl Page {
             }
             let typed = Zeroizing::new(typed.to_lowercase().replace('o', "0").replace(['i', 'l'], "1"));
             let mut words = typed.split_whitespace();
-            let place = words.next().and_then(|label| label.split_once('.'));
-            let place = place.and_then(|(part, number)| Some((part.parse().ok()?, number.parse().ok()?)));
-            let Some((part, number)) = place else {
+            let position = words.next().and_then(|label| label.split_once('.'));
+            let position =
+                position.and_then(|(part, number)| Some((part.parse().ok()?, number.parse().ok()?)));
+            let Some((part, number)) = position else {
                 return Err(invalid(format!(
                     "line {line} of the file does not begin with a number like `0.01`"
                 )));
@@ -82,7 +83,7 @@ impl Page {
         self.0.keys().copied()
     }
 
-    /// Reads a value from the first lines of a part, and names the line that it lacks.
+    /// Decodes the value in a part. If the part is incomplete, the error names the first missing line.
     pub(super) fn part<T: DeserializeOwned>(&self, part: u8) -> Result<T, EnvelopeError> {
         let (mut bytes, mut next) = (Zeroizing::new(Vec::new()), 1_u16);
         while let Some(line) =

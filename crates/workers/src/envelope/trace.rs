@@ -1,7 +1,8 @@
-//! The trace that an opening leaves at the target, and how the cluster finds it.
+//! Leaves evidence at the target when an envelope is opened, and lets the cluster detect it.
 //!
-//! PostgreSQL remembers no login after its session, but lets every user change their own password. So opening changes it, and
-//! the cluster finds the sealed one refused. Other kinds are asked who has used the login.
+//! PostgreSQL keeps no record of a login after its session, but lets every user change their own password. Opening
+//! therefore changes the password, and the cluster notices that the sealed one is refused. Other kinds of target are
+//! queried for use of the login.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,20 +24,20 @@ const CA_FILE: &str = "ca_file";
 const CA_CERT: &str = "ca_cert";
 /// The longest `ca_cert` that is printed. It holds two certificates, and takes three pages.
 const PRINTED_CA_BYTES: usize = 4096;
-/// Appended to the password by an opening. The new one follows from the shares, so that opening can be repeated.
+/// Appended to the password on opening. The new password can be derived from the shares, so opening is repeatable.
 const OPENED: &str = "_opened";
-/// How long after the cluster's own login a target may still show that one, clocks that differ included.
+/// How long a target may still report the cluster's own login, including clock skew.
 const OWN_LOGIN_SHOWS: Span = Span::minutes(1);
 
 #[derive(Debug)]
 pub struct Opened {
     pub password: SecretString,
     pub connection: BTreeMap<String, String>,
-    /// Why the opening has left no mark at the target, if it has not.
+    /// The reason why the opening could not be marked at the target, if any.
     pub unmarked: Option<String>,
 }
 
-/// What an envelope says about the way to its target.
+/// Returns the connection parameters to print in the envelope.
 pub(super) fn address(target: &Target) -> Result<BTreeMap<String, String>, EnvelopeError> {
     let Some(needed) = self_service_params(&target.provider) else {
         return connection(target).map_err(|fault| invalid(fault.message));
@@ -87,8 +88,8 @@ fn connection(target: &Target) -> Result<BTreeMap<String, String>, Fault> {
     Ok(parts.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
 }
 
-/// Marks the opening at the target, and returns the login that works from then on. `changes` replace parameters of the target;
-/// an empty one removes it. `access` is what the target wants beside the password, such as a client certificate.
+/// Marks the opening at the target, and returns the login that works from then on. `changes` override the target's
+/// parameters; an empty value removes one. `access` holds any other secrets needed, such as a client certificate.
 pub async fn open_at_target(
     header: &Header,
     password: SecretString,
@@ -111,11 +112,11 @@ pub async fn open_at_target(
         break_glass_roles: Vec::new(),
         network: None,
     };
-    let beside = access.iter().map(|(name, secret)| (name.to_owned(), secret.clone()));
-    let own = Material::new(beside.chain([(PASSWORD.to_owned(), password.clone())]));
+    let other_secrets = access.iter().map(|(name, secret)| (name.to_owned(), secret.clone()));
+    let own = Material::new(other_secrets.chain([(PASSWORD.to_owned(), password.clone())]));
     let provider = target::connect(&target, Some(&own), &NodeSettings::default())?;
     let (password, unmarked) = mark(&*provider, name, password).await?;
-    // PostgreSQL logs no login unless it is told to, but every refused one. No such user exists.
+    // By default PostgreSQL logs only failed logins, so log in as a nonexistent user to leave a log line.
     provider.probe(&Login::new(format!("{name}_envelope{OPENED}"), SecretString::from("none"))).await;
     Ok(Opened { password, connection: connection(&target)?, unmarked })
 }
@@ -135,11 +136,11 @@ async fn mark(
         return Ok((opened, None));
     }
     match provider.probe(&Login::new(name, sealed.clone())).await {
-        // A standby changes nothing, and may be all that is left.
+        // A standby is read-only, and may be the only server left.
         Probe::Live | Probe::Admitted(_) => Ok((sealed, Some(fault.message))),
-        Probe::Refused(why) => Err(Fault::wrong_credential(why)),
+        Probe::Refused(reason) => Err(Fault::wrong_credential(reason)),
         Probe::Unknown(fault) => Err(fault),
-        Probe::Unasked(why) => Err(Fault::permanent(why)),
+        Probe::Unasked(reason) => Err(Fault::permanent(reason)),
     }
 }
 
@@ -147,7 +148,7 @@ fn opened(sealed: &str) -> SecretString {
     [sealed, OPENED].concat().into()
 }
 
-/// What the target shows of an opening, if anything. The cluster itself has last logged in at `tried`.
+/// Returns the target's evidence that the envelope was opened, if any. `tried` is the time of the cluster's last login.
 pub async fn find_opening(
     trial: Trial,
     tried: Time,
@@ -155,13 +156,13 @@ pub async fn find_opening(
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<Option<String>, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = trial.access.iter().chain([&trial.login.material]).cloned().collect();
-    let look = async move {
+    let search = async move {
         let provider = tools.provider(&trial.target, trial.access.as_ref())?;
         evidence(&*provider, &trial, tried, now).await
     };
-    thread_pool::run(secrets, async move { timeout(within, look).await.map_err(silent)? }).await?
+    thread_pool::run(secrets, async move { timeout(within, search).await.map_err(timed_out)? }).await?
 }
 
 async fn evidence(
@@ -171,7 +172,8 @@ async fn evidence(
     now: Time,
 ) -> Result<Option<String>, Fault> {
     let (login, name) = (&trial.login, &trial.login.principal);
-    // Where the mark is looked for, the cluster's own logins are told apart by their name. Elsewhere only by their time.
+    // At targets that are marked, the cluster's own logins are recognized by name. Elsewhere only their time identifies
+    // them.
     let is_marked = is_marked(&trial.target.provider);
     let since = if is_marked { tried } else { tried.plus(OWN_LOGIN_SHOWS) };
     if now < since {
@@ -181,7 +183,7 @@ async fn evidence(
         if provider.probe(&Login::new(name, opened(login.password()))).await.liveness() == Liveness::Live {
             return Ok(Some(format!("`{name}` has the password that `revolve breakglass open` sets")));
         }
-        // A server that refuses the administrative user too may be another one, or half restored.
+        // A server that also refuses the administrative user may be a different one, or partly restored.
         provider.inspector().list_logins().await?;
         return Ok(Some(format!("the sealed password of `{name}` was changed or removed")));
     }

@@ -1,4 +1,4 @@
-//! A call of a provider as a message, and how a worker responds to it.
+//! The message for one provider call, and its execution on a worker.
 
 use model::resource::target::Target;
 use provider_sdk::{Fault, Material};
@@ -15,10 +15,10 @@ pub(super) struct Call {
     pub(super) operation: Operation,
 }
 
-/// Makes a call at its target, and returns the answer for the node.
+/// Executes a call against its target, and returns the response for the node.
 pub async fn answer(call: &Payload, tools: &dyn Tools) -> Payload {
-    let made = async { Call::read(call)?.make(tools).await };
-    made.await.unwrap_or_else(failure)
+    let result = async { Call::read(call)?.make(tools).await };
+    result.await.unwrap_or_else(failure)
 }
 
 pub(super) fn failure(fault: Fault) -> Payload {
@@ -30,8 +30,8 @@ pub(super) fn write(value: &impl Serialize) -> Payload {
 }
 
 /// The parser's own message is left out: it may quote a secret.
-pub(super) fn read_answer<T: DeserializeOwned>(answer: &Payload) -> Result<T, Fault> {
-    serde_json::from_slice::<Result<T, Fault>>(&answer.0).unwrap_or_else(|_| {
+pub(super) fn read_answer<T: DeserializeOwned>(response: &Payload) -> Result<T, Fault> {
+    serde_json::from_slice::<Result<T, Fault>>(&response.0).unwrap_or_else(|_| {
         Err(Fault::lost("the answer of the worker is not understood: run the same version as the nodes"))
     })
 }

@@ -1,10 +1,11 @@
-//! Targets in private networks. The node performs their steps as any other, and a remote worker makes each call of the
-//! [`Provider`](provider_sdk::Provider) in its place. So intents, fencing numbers, data keys and stores stay at the node, and a worker
-//! sees only the secrets of the call at hand.
+//! Targets in private networks. The node runs their steps as usual, but a remote worker executes each
+//! [`Provider`](provider_sdk::Provider) call for it. Intents, fencing numbers, data keys and stores stay on the node,
+//! and a worker sees only the secrets of the current call.
 //!
-//! A worker that was given up must not act any more, and its clock may show any time. So its heartbeats carry its own monotonic clock,
-//! and the node states every limit by that clock. A call ends at the deadline of its step, or [`SILENCE`] after the last heartbeat that
-//! the node has confirmed. The node waits longer than that before it calls a change lost.
+//! A worker must stop acting once the node has given up on it, and its wall clock cannot be trusted. Its heartbeats
+//! therefore carry its monotonic clock, and the node expresses every deadline in that clock. A call is cancelled at the
+//! deadline of its step, or [`SILENCE`] after the last heartbeat that the node confirmed. The node waits longer than
+//! that before it reports a write as lost.
 
 mod call;
 mod networks;
@@ -26,16 +27,17 @@ use provider_sdk::Fault;
 pub use worker::serve_node;
 use zeroize::Zeroizing;
 
-/// How long either side goes on without a word from the other.
+/// How long either side continues without a message from the other.
 pub const SILENCE: Duration = Duration::from_secs(4);
-/// Most messages that wait to be sent, in either direction.
+/// The capacity of the send queue in each direction.
 pub const QUEUE: usize = 512;
 const HEARTBEAT: Duration = Duration::from_millis(500);
 
 /// Carries calls to the workers of a network. The simulation has its own.
 #[async_trait]
 pub trait Relay: Send + Sync {
-    /// Has one worker [`answer`] the call. A call that `changes` the target fails only when no worker can go on with it.
+    /// Sends the call to one worker. A call that `changes` the target fails only once no worker can still be executing
+    /// it.
     async fn call(&self, network: &NetworkName, call: Payload, changes: bool) -> Result<Payload, Fault>;
 }
 

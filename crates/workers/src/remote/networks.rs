@@ -19,13 +19,13 @@ use tokio::{
 use super::{HEARTBEAT, Payload, QUEUE, Relay, SILENCE, ToNode, ToWorker, millis};
 use crate::deadline;
 
-/// Most calls of this node at one worker.
+/// The maximum number of pending calls from this node to one worker.
 const CALLS: usize = QUEUE / 2;
-/// For clocks that run at different rates, and for what a worker has just sent to its target.
+/// Allows for clock drift, and for requests that a worker has just sent to its target.
 const MARGIN: Duration = Duration::from_millis(500);
-/// The limit of a call whose caller has none.
+/// The timeout of a call whose caller has no deadline.
 const CALL_WITHIN: Duration = Duration::from_secs(30);
-/// A worker that has missed so many heartbeats is called last.
+/// A worker that has missed this many heartbeats is chosen last.
 const MISSED: u32 = 3;
 
 #[derive(Default)]
@@ -44,7 +44,7 @@ struct Link {
 struct LinkState {
     /// The worker's clock in its last heartbeat.
     clock_ms: u64,
-    /// When that arrived, which is after it was sent: a time counted from both comes earlier at the worker.
+    /// When that heartbeat arrived. This is after it was sent, so a deadline computed from both errs on the early side.
     heard: Instant,
     last_call: u64,
     /// `None` once the connection has ended.
@@ -52,7 +52,7 @@ struct LinkState {
 }
 
 impl Networks {
-    /// Gives a worker the calls of `network` from its first heartbeat on, until it leaves or falls silent.
+    /// Routes calls for `network` to a worker, from its first heartbeat until it disconnects or times out.
     pub async fn serve_worker(
         &self,
         network: NetworkName,
@@ -96,16 +96,16 @@ impl Networks {
         workers
     }
 
-    /// The worker with the fewest calls; equals take turns.
+    /// Chooses the worker with the fewest pending calls, round-robin among ties.
     fn choose(&self, network: &NetworkName) -> Result<Arc<Link>, Fault> {
         let mut links = self.links();
-        let there = links.iter().enumerate().filter(|(_, link)| link.network == *network);
-        let Some((place, _)) = there.min_by_key(|(_, link)| link.load()) else {
+        let candidates = links.iter().enumerate().filter(|(_, link)| link.network == *network);
+        let Some((index, _)) = candidates.min_by_key(|(_, link)| link.load()) else {
             return Err(Fault::unreachable(format!(
                 "no worker of network `{network}` is connected to this node; see `revolve worker list`"
             )));
         };
-        let link = links.remove(place);
+        let link = links.remove(index);
         links.push(Arc::clone(&link));
         Ok(link)
     }
@@ -137,7 +137,7 @@ impl Relay for Networks {
 impl Link {
     /// `None` when the connection ends before the answer.
     async fn call(&self, payload: Payload, deadline: Instant) -> Result<Option<Payload>, Fault> {
-        let (caller, answer) = oneshot::channel();
+        let (caller, response) = oneshot::channel();
         let busy = || {
             let Self { worker, network, .. } = self;
             Fault::unreachable(format!("worker `{worker}` of network `{network}` takes no more calls"))
@@ -145,15 +145,15 @@ impl Link {
         let id = {
             let mut state = self.state();
             state.last_call += 1;
-            let left = millis(deadline.saturating_duration_since(state.heard));
-            let (id, deadline_ms) = (state.last_call, state.clock_ms.saturating_add(left));
+            let remaining_ms = millis(deadline.saturating_duration_since(state.heard));
+            let (id, deadline_ms) = (state.last_call, state.clock_ms.saturating_add(remaining_ms));
             let waiting = state.waiting.as_mut().filter(|waiting| waiting.len() < CALLS).ok_or_else(busy)?;
             self.outgoing.try_send(ToWorker::Call { id, deadline_ms, payload }).map_err(|_| busy())?;
             waiting.insert(id, caller);
             id
         };
         let _waiting = Waiting { link: self, id };
-        Ok(answer.await.ok())
+        Ok(response.await.ok())
     }
 
     fn forget(&self, id: u64) -> Option<oneshot::Sender<Payload>> {
@@ -177,7 +177,7 @@ impl Link {
     }
 }
 
-/// Keeps a link among those that are called. Dropping it ends the calls that wait there.
+/// Keeps a link registered. Dropping it fails the link's pending calls.
 struct Attached<'a> {
     networks: &'a Networks,
     link: &'a Arc<Link>,
@@ -193,13 +193,13 @@ impl<'a> Attached<'a> {
 
 impl Drop for Attached<'_> {
     fn drop(&mut self) {
-        tracing::info!(worker = %self.link.worker, network = %self.link.network, "a worker has gone");
+        tracing::info!(worker = %self.link.worker, network = %self.link.network, "a worker has disconnected");
         self.networks.links().retain(|other| !Arc::ptr_eq(other, self.link));
         self.link.state().waiting = None;
     }
 }
 
-/// Frees the place of a call, however it ends.
+/// Removes a call from the pending calls on drop.
 struct Waiting<'a> {
     link: &'a Link,
     id: u64,

@@ -27,7 +27,8 @@ use super::{
     },
 };
 
-/// Whether a call changes the target. One that does is not repeated at another worker while the first may still be at work.
+/// Whether a call changes the target. Such a call is not retried on another worker while the first may still be running
+/// it.
 #[derive(PartialEq, Eq)]
 enum Access {
     Reads,

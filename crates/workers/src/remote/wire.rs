@@ -164,8 +164,8 @@ impl Argument for SentLogin {
 }
 
 impl From<Requirements<'_>> for SentRequirements {
-    fn from(wanted: Requirements<'_>) -> Self {
-        let Requirements { strategy, break_glass_roles, current, lifetime, is_own_login } = wanted;
+    fn from(requirements: Requirements<'_>) -> Self {
+        let Requirements { strategy, break_glass_roles, current, lifetime, is_own_login } = requirements;
         let (strategy, roles) = (strategy.cloned(), break_glass_roles.to_vec());
         Self { strategy, roles, current: current.map(SentLogin::from), lifetime, is_own_login }
     }
@@ -286,7 +286,7 @@ impl Response for Result<Login, Fault> {
     }
 }
 
-/// For a method that cannot fail, says what a failed call turns into.
+/// Defines the result that an infallible method returns when the remote call fails.
 macro_rules! on_failure {
     ($response:ty, $convert:expr) => {
         impl Response for $response {

@@ -1,4 +1,4 @@
-//! What a remote worker does on its connection to one node.
+//! The remote worker's side of a connection to one node.
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{Tools, thread_pool};
 
-/// Answers the calls of a node until it leaves or falls silent. Calls that are under way then are abandoned.
+/// Executes a node's calls until it disconnects or times out. Calls still in progress are then abandoned.
 pub async fn serve_node(
     tools: Arc<dyn Tools>,
     incoming: impl Stream<Item = ToWorker>,
@@ -47,8 +47,8 @@ pub async fn serve_node(
                     extend.send_replace(at(clock_ms).min(Instant::now()) + SILENCE);
                 }
                 Some(ToWorker::Call { id, deadline_ms, payload }) => {
-                    let made = make(payload, Arc::clone(&tools), at(deadline_ms), trusted_until.clone());
-                    running.push(async move { (id, made.await.unwrap_or_else(failure)) });
+                    let result = make(payload, Arc::clone(&tools), at(deadline_ms), trusted_until.clone());
+                    running.push(async move { (id, result.await.unwrap_or_else(failure)) });
                 }
             },
         }
@@ -65,7 +65,7 @@ async fn make(
     let late = || Fault::lost("the worker was not done in time, and has given up");
     thread_pool::run(call.secrets(), async move {
         let mut work = pin!(call.make(&*tools));
-        // A process that was frozen goes on before its timers fire, so the clock is read at every turn.
+        // A suspended process resumes before its timers fire, so check the clock on every poll.
         let fenced = poll_fn(|context| {
             let is_late = Instant::now() >= deadline.min(*trusted_until.borrow());
             if is_late { Poll::Ready(Err(late())) } else { work.as_mut().poll(context) }

@@ -22,9 +22,9 @@ pub async fn check(
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<Vec<PreflightIssue>, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
-    thread_pool::run(secrets, async move { timeout(within, ask(&check, &*tools)).await.map_err(silent)? })
+    thread_pool::run(secrets, async move { timeout(within, ask(&check, &*tools)).await.map_err(timed_out)? })
         .await?
 }
 
@@ -34,11 +34,11 @@ pub async fn list_logins(
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<Vec<String>, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let list = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        let mut found = timeout(within, provider.inspector().list_logins()).await.map_err(silent)??;
+        let mut found = timeout(within, provider.inspector().list_logins()).await.map_err(timed_out)??;
         found.retain(|name| !name.starts_with(TEMPORARY_PREFIX));
         Ok(found)
     };
@@ -52,26 +52,26 @@ pub async fn list_issued(
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<Vec<String>, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = trial.access.iter().cloned().collect();
     let list = async move {
         let provider = tools.provider(&trial.target, trial.access.as_ref())?;
-        timeout(within, provider.issuer().list_keys(&account)).await.map_err(silent)?
+        timeout(within, provider.issuer().list_keys(&account)).await.map_err(timed_out)?
     };
     thread_pool::run(secrets, list).await?
 }
 
-/// The sessions at a target. With `watched`, its logins too, and the rights of these users and roles. `None` if its kind
-/// does not tell.
+/// Lists the sessions at a target. With `watched`, also lists its logins and the rights of those users and roles.
+/// Returns `None` if this kind of target does not report sessions.
 pub async fn survey(
     check: Check,
     watched: Option<BTreeSet<String>>,
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<Option<Survey>, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
-    let look = async move {
+    let collect = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
         let (sessions, are_sessions_hidden) = match provider.inspector().list_sessions().await {
             Ok(None) => return Ok(None),
@@ -92,7 +92,7 @@ pub async fn survey(
         let accounts = Accounts { logins: logins.collect(), rights, are_sessions_hidden };
         Ok(Some(Survey { sessions, accounts: Some(accounts) }))
     };
-    thread_pool::run(secrets, async move { timeout(within, look).await.map_err(silent)? }).await?
+    thread_pool::run(secrets, async move { timeout(within, collect).await.map_err(timed_out)? }).await?
 }
 
 async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<PreflightIssue>, Fault> {
@@ -100,37 +100,37 @@ async fn ask(check: &Check, tools: &dyn Tools) -> Result<Vec<PreflightIssue>, Fa
     if let Some(template) = &check.template {
         return ask_about_template(&*provider, template).await;
     }
-    let wanted = Requirements {
+    let requirements = Requirements {
         is_own_login: check.is_own_login,
         strategy: check.strategy.as_ref(),
         break_glass_roles: &check.target.break_glass_roles,
         current: check.login.as_ref(),
         lifetime: check.lifetime,
     };
-    let mut found = provider.check(wanted).await?;
+    let mut issues = provider.check(requirements).await?;
     if let (Some(recorded), Some(strategy)) = (&check.recorded, &check.strategy)
         && tools.capabilities(&check.target)?.origin == Origin::Issued
     {
         for account in strategy.usernames() {
-            found.extend(super::rotation::unrecorded_obstacle(recorded, account, &*provider).await?);
+            issues.extend(super::rotation::unrecorded_obstacle(recorded, account, &*provider).await?);
         }
     }
     if let Some(login) = check.login.as_ref().filter(|_| check.target.provider != BY_HAND) {
         match provider.probe(login).await {
             Probe::Live => {}
-            Probe::Admitted(why) => found.push(PreflightIssue::notice(format!(
-                "the password of `{}` is accepted, and no session given: {why}",
+            Probe::Admitted(reason) => issues.push(PreflightIssue::notice(format!(
+                "the password of `{}` is accepted, and no session given: {reason}",
                 login.principal
             ))),
-            Probe::Refused(why) => found.push(PreflightIssue::locked_out(format!(
-                "the password of `{}` does not log in: {why}",
+            Probe::Refused(reason) => issues.push(PreflightIssue::locked_out(format!(
+                "the password of `{}` does not log in: {reason}",
                 login.principal
             ))),
             Probe::Unknown(fault) => return Err(fault),
-            Probe::Unasked(why) => found.push(PreflightIssue::notice(why)),
+            Probe::Unasked(reason) => issues.push(PreflightIssue::notice(reason)),
         }
     }
-    Ok(found)
+    Ok(issues)
 }
 
 async fn ask_about_template(
@@ -140,17 +140,18 @@ async fn ask_about_template(
     if let Some(may) = &template.may {
         return provider.temporary_users().check_permissions(may).await;
     }
-    // The role has to be there, as for break-glass.
+    // The role must exist, as for break-glass.
     let roles = std::slice::from_ref(&template.role);
-    let mut found =
+    let mut issues =
         provider.check(Requirements { break_glass_roles: roles, ..Requirements::default() }).await?;
     if template.is_confined {
-        found.extend(too_wide(provider, &template.role).await?);
+        issues.extend(too_wide(provider, &template.role).await?);
     }
-    Ok(found)
+    Ok(issues)
 }
 
-/// Why an autonomous identity gets `role` only by an exception. Each lease asks again, because roles change at the target.
+/// Reports an issue if `role` can access all data, which an autonomous identity may only do with an exception. Checked
+/// for every lease, because roles change at the target.
 pub(super) async fn too_wide(provider: &dyn Provider, role: &str) -> Result<Option<PreflightIssue>, Fault> {
     Ok(provider.temporary_users().right_to_all_data(role).await?.map(|right| {
         PreflightIssue::refused(format!(
@@ -173,11 +174,13 @@ async fn attempt(trial: &Trial, tools: &dyn Tools, within: Duration) -> (Livenes
     };
     match timeout(within, provider.probe(&trial.login)).await {
         Ok(probe) => {
-            let found = probe.liveness();
+            let liveness = probe.liveness();
             match probe {
-                Probe::Live => (found, String::new()),
-                Probe::Admitted(why) | Probe::Refused(why) | Probe::Unasked(why) => (found, why),
-                Probe::Unknown(fault) => (found, fault.message),
+                Probe::Live => (liveness, String::new()),
+                Probe::Admitted(reason) | Probe::Refused(reason) | Probe::Unasked(reason) => {
+                    (liveness, reason)
+                }
+                Probe::Unknown(fault) => (liveness, fault.message),
             }
         }
         Err(_) => (Liveness::Unknown, format!("no answer within {} ms", within.as_millis())),

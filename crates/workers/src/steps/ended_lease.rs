@@ -1,4 +1,4 @@
-//! Where the login of a lease was refused, for the receipt of its task.
+//! Records where the login of an ended lease is refused, for the task receipt.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use provider_sdk::{Login, Probe, Provider};
 
 use crate::deadline::timeout;
 
-/// The end of a lease does not depend on the consumers' address, which this node may not reach.
+/// Kept short: ending a lease does not depend on the consumers' address, which this node may be unable to reach.
 const CONSUMERS_AWAITED: Duration = Duration::from_secs(3);
 const CONSUMERS: &str = "the consumers' address";
 
@@ -25,12 +25,12 @@ pub(super) async fn seen(
     }
     let sight = |(place, probe): (String, Probe)| {
         let (found, note) = match probe {
-            Probe::Refused(why) => (PlaceStatus::Refused, why),
+            Probe::Refused(reason) => (PlaceStatus::Refused, reason),
             Probe::Live => (PlaceStatus::Works, String::new()),
-            Probe::Admitted(why) => (PlaceStatus::Works, why),
-            // Nothing is owed there, as `NotReached` would say.
+            Probe::Admitted(reason) => (PlaceStatus::Works, reason),
+            // Not `NotReached`, which would leave the place pending.
             Probe::Unknown(fault) => (PlaceStatus::CannotBeAsked, fault.message),
-            Probe::Unasked(why) => (PlaceStatus::CannotBeAsked, why),
+            Probe::Unasked(reason) => (PlaceStatus::CannotBeAsked, reason),
         };
         Sight { version: 0, at: AtPlace { place, found, note } }
     };

@@ -1,7 +1,7 @@
-//! Ends a login on a server that its target named before the address changed.
+//! Retires a login on the server that a target pointed to before its address changed.
 //!
-//! The old address may lead to the very server that the target still uses, or to one of its replicas. Nothing is done there that
-//! would harm the login which stays in use.
+//! The old address may still lead to the target's current server, or to one of its replicas. Nothing here may therefore
+//! break the login that stays in use.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,10 +29,10 @@ pub async fn end_at_former_server(
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<String, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let logins = former.survivors.iter().chain([&former.trial.login]).map(|login| &login.material);
     let secrets = former.trial.access.iter().chain(logins).cloned().collect();
-    thread_pool::run(secrets, async move { timeout(within, end(&former, &*tools)).await.map_err(silent)? })
+    thread_pool::run(secrets, async move { timeout(within, end(&former, &*tools)).await.map_err(timed_out)? })
         .await?
 }
 
@@ -43,7 +43,7 @@ async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
     let survivor = former.survivors.iter().find(|it| it.principal == login.principal);
     let refused = refusal(provider, login).await?;
     let was_live = refused.is_none();
-    // Where the user stays in use, a server that refuses the old password has the new one, and is not a former one at all.
+    // If the user stays in use, a server that refuses the old password has the new one, so it is not a former server.
     if let Some(refusal) = refused.filter(|_| survivor.is_some() || !former.can_administer) {
         return Ok(refusal);
     }
@@ -57,12 +57,12 @@ async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
         Some(survivor) if refusal(provider, survivor).await?.is_none() => Some(survivor),
         Some(_) | None => None,
     };
-    let ending = RetireRequest { login, survivor: kept };
+    let request = RetireRequest { login, survivor: kept };
     // A replica refuses the change, and does not need it once it refuses the login.
-    if let (Err(fault), true) = (provider.retire(&ending).await, was_live) {
+    if let (Err(fault), true) = (provider.retire(&request).await, was_live) {
         return Err(fault);
     }
-    if let Some((place, reason)) = provider.sever(&ending).await?.missed.first() {
+    if let Some((place, reason)) = provider.sever(&request).await?.missed.first() {
         return Err(Fault::unreachable(format!("sessions may go on at {place}: {reason}")));
     }
     let still_live = || Fault::retryable(format!("`{}` still logs in", login.principal));
@@ -76,7 +76,7 @@ async fn end(former: &FormerLogin, tools: &dyn Tools) -> Result<String, Fault> {
     Ok(refusal)
 }
 
-/// How the server refuses a login; `None` if it accepts the login anywhere.
+/// Returns the server's reason for refusing a login, or `None` if any place accepts it.
 async fn refusal(provider: &dyn Provider, login: &Login) -> Result<Option<String>, Fault> {
     let mut refusal = Err(Fault::permanent("the login cannot be tried from here"));
     let mut unanswered = None;

@@ -32,7 +32,7 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
     };
     let provider = tools.provider(&task.target, task.access.as_ref())?;
     let provider = provider.as_ref();
-    let ending = RetireRequest { login, survivor: None };
+    let request = RetireRequest { login, survivor: None };
     match task.step {
         Step::Install => {
             if grant.is_confined {
@@ -57,21 +57,21 @@ pub(super) async fn step(task: &Task, grant: &Grant, tools: &dyn Tools) -> Resul
             retry_after: wait(task, tools, FailureClass::Unreachable),
         })),
         Step::Verify => provider.verify(login).await.map(|verified| done(verified.note)),
-        Step::Retire => provider.retire(&ending).await.map(done),
-        Step::Sever => sever(&ending, provider).await,
+        Step::Retire => provider.retire(&request).await.map(done),
+        Step::Sever => sever(&request, provider).await,
         Step::ProveRefused => prove_refused(task, grant, tools, login, provider).await,
         Step::Remove => provider.temporary_users().remove_user(&login.principal, &grant.role).await.map(done),
         Step::Prepare | Step::Publish | Step::Rollback | Step::Watch => Err(no_such_step(task.step, "grant")),
     }
 }
 
-/// The sessions are cut wherever that can be done, then the places that do not answer are tried again.
-async fn sever(ending: &RetireRequest<'_>, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
-    let severed = provider.sever(ending).await?;
+/// Closes sessions wherever possible. Fails if a place was unreachable, so that the step is retried.
+async fn sever(request: &RetireRequest<'_>, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
+    let severed = provider.sever(request).await?;
     if severed.missed.is_empty() { Ok(done(cut(&severed))) } else { Err(Fault::unreachable(cut(&severed))) }
 }
 
-/// Nothing else waits for the end of a grant, so each place has to answer.
+/// Requires a response from every place. Nothing else waits for a grant to end, so it can keep retrying.
 async fn prove_refused(
     task: &Task,
     grant: &Grant,
@@ -85,13 +85,13 @@ async fn prove_refused(
     for (place, probe) in probes.clone() {
         let at = if place.is_empty() { place } else { format!(" at {place}") };
         let message = match probe {
-            Probe::Refused(why) | Probe::Unasked(why) => {
-                notes.push(format!("`{name}`{at}: {why}"));
+            Probe::Refused(reason) | Probe::Unasked(reason) => {
+                notes.push(format!("`{name}`{at}: {reason}"));
                 continue;
             }
             Probe::Unknown(fault) => return Err(fault),
             Probe::Live => format!("`{name}` still logs in{at}"),
-            Probe::Admitted(why) => format!("the password of `{name}` is still accepted{at}: {why}"),
+            Probe::Admitted(reason) => format!("the password of `{name}` is still accepted{at}: {reason}"),
         };
         let retry_after = wait(task, tools, FailureClass::Retryable);
         return Ok(StepOutcome::StillLive { message, retry_after });

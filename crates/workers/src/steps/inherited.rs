@@ -1,4 +1,4 @@
-//! Ends users whose password Revolve never had. One that cannot be ended is reported, and holds up nothing else.
+//! Disables users whose password Revolve never had. A user that cannot be disabled is reported and blocks nothing else.
 
 use model::process::{
     INHERITED,
@@ -9,39 +9,39 @@ use provider_sdk::{Fault, Login, Origin, PlaceKind, Provider, RetireRequest};
 use super::{Tools, cut, done, rotation::take_back_unrecorded};
 use crate::task::{Rotation, Task};
 
-/// Failed attempts of a step after which a fault that might pass is reported instead of tried again.
+/// After this many failed attempts, a transient fault is reported instead of retried.
 const TRIES: u32 = 3;
 
-/// Closes the inherited users, or cuts their sessions, and adds that to what the step did with the `known` versions.
+/// Disables the inherited users or closes their sessions, and merges the result into the step's `outcome`.
 pub(super) async fn end(
     task: &Task,
     rotation: &Rotation,
     tools: &dyn Tools,
     provider: &dyn Provider,
-    known: StepOutcome,
+    outcome: StepOutcome,
 ) -> Result<StepOutcome, Fault> {
     if rotation.inherited.is_empty() {
-        return Ok(known);
+        return Ok(outcome);
     }
     let (mut notes, mut places) = (Vec::new(), Vec::new());
-    if let StepOutcome::Seen { places: seen, .. } = &known {
+    if let StepOutcome::Seen { places: seen, .. } = &outcome {
         places.clone_from(seen);
     }
-    if let StepOutcome::Seen { note, .. } | StepOutcome::Done { note } = known
+    if let StepOutcome::Seen { note, .. } | StepOutcome::Done { note } = outcome
         && !rotation.retiring.is_empty()
     {
         notes.push(note);
     }
     let is_issued = tools.capabilities(&task.target)?.origin == Origin::Issued;
     for user in &rotation.inherited {
-        let stand_in = Login::new(user, tools.password(&task.target.secrets));
+        let placeholder = Login::new(user, tools.password(&task.target.secrets));
         let ended = match (task.step == Step::Retire, is_issued) {
             (true, true) => take_back_unrecorded(rotation, user, provider)
                 .await
                 .map(|()| format!("`{user}` has no value any more")),
-            (true, false) => close(provider, &stand_in).await,
+            (true, false) => close(provider, &placeholder).await,
             (false, true) => continue,
-            (false, false) => sever(provider, &stand_in).await,
+            (false, false) => sever(provider, &placeholder).await,
         };
         match ended {
             Ok(note) => notes.push(note),
@@ -62,18 +62,18 @@ pub(super) async fn end(
     Ok(if places.is_empty() { done(note) } else { StepOutcome::Seen { note, places } })
 }
 
-async fn close(provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
-    let note = provider.accounts().close_user(stand_in).await?;
+async fn close(provider: &dyn Provider, placeholder: &Login) -> Result<String, Fault> {
+    let note = provider.accounts().close_user(placeholder).await?;
     let servers = provider.places().await?.into_iter().filter(|it| it.kind == PlaceKind::Server);
     everywhere(note, servers.filter_map(|it| Some((it.name, it.hindrance?))).collect())
 }
 
-async fn sever(provider: &dyn Provider, stand_in: &Login) -> Result<String, Fault> {
-    let severed = provider.sever(&RetireRequest { login: stand_in, survivor: None }).await?;
-    everywhere(format!("`{}`: {}", stand_in.principal, cut(&severed)), severed.missed)
+async fn sever(provider: &dyn Provider, placeholder: &Login) -> Result<String, Fault> {
+    let severed = provider.sever(&RetireRequest { login: placeholder, survivor: None }).await?;
+    everywhere(format!("`{}`: {}", placeholder.principal, cut(&severed)), severed.missed)
 }
 
-/// No later round can make up for a place that was missed: by then the user may have a new password, which is in use.
+/// Fails permanently if a place was missed. A later retry is unsafe: by then the user may have a new password in use.
 fn everywhere(note: String, missed: Vec<(String, String)>) -> Result<String, Fault> {
     let missed: Vec<String> =
         missed.into_iter().map(|(place, why)| format!("{place} was not reached: {why}")).collect();

@@ -1,5 +1,5 @@
-//! The steps of rotations and grants: which calls they make to target and stores, and what the answers mean. The
-//! simulation runs the same code with simulated tools.
+//! The steps of rotations and grants. Each calls the target and the stores, and turns the responses into an outcome.
+//! The simulation runs the same code with simulated tools.
 
 mod check;
 mod ended_lease;
@@ -44,7 +44,8 @@ use crate::{
     thread_pool,
 };
 
-/// Random characters in the name of a temporary user, so that two clusters at one target do not meet.
+/// The number of random characters in a temporary user's name, to avoid collisions between clusters that share a
+/// target.
 const NAME_SUFFIX: usize = 6;
 
 /// The side effects that steps need. The simulation replaces them.
@@ -59,10 +60,10 @@ pub trait Tools: Send + Sync {
     /// Generates a fresh password.
     fn password(&self, policy: &SecretPolicy) -> Password;
 
-    /// Some letters and digits for a name.
+    /// Returns random letters and digits for a user name.
     fn suffix(&self) -> String;
 
-    /// Between 0 and 1.
+    /// Returns a random number between 0 and 1.
     fn chance(&self) -> f64;
 }
 
@@ -100,18 +101,18 @@ impl Tools for RealTools {
     }
 }
 
-/// Performs one step within `within` on threads of its own, and says what came of it.
+/// Runs one step on the thread pool, with `within` as the timeout.
 pub async fn perform(task: Task, tools: Arc<dyn Tools>, within: Duration) -> StepOutcome {
-    let (task, acting) = (Arc::new(task), Arc::clone(&tools));
-    let at_work = Arc::clone(&task);
+    let (task, pool_tools) = (Arc::new(task), Arc::clone(&tools));
+    let pool_task = Arc::clone(&task);
     let done = thread_pool::run(task.secrets(), async move {
-        let outcome = timeout(within, step(&at_work, &*acting)).await;
-        outcome.unwrap_or_else(|_| cut_off(&at_work, &*acting, within))
+        let outcome = timeout(within, step(&pool_task, &*pool_tools)).await;
+        outcome.unwrap_or_else(|_| cut_off(&pool_task, &*pool_tools, within))
     });
     done.await.unwrap_or_else(|fault| failed(&task, &*tools, fault))
 }
 
-/// Performs one step, however long it takes.
+/// Runs one step without a timeout.
 pub async fn step(task: &Task, tools: &dyn Tools) -> StepOutcome {
     let outcome = match &task.subject {
         Subject::Rotation(rotation) => {
@@ -148,7 +149,7 @@ const fn longest_wait(class: FailureClass) -> Span {
     }
 }
 
-/// What a fault means for the step: only an install may have to be called unknown.
+/// Converts a fault to an outcome. Only an install can have an unknown outcome.
 fn failed(task: &Task, tools: &dyn Tools, fault: Fault) -> StepOutcome {
     match (task.step, fault.effect) {
         (Step::Install, Effect::Unknown) => StepOutcome::Unknown { message: fault.message },
@@ -192,7 +193,7 @@ fn cut(severed: &ClosedSessions) -> String {
     text
 }
 
-/// Each note once, in their order of first appearance.
+/// Joins the notes in order, without duplicates.
 fn joined(notes: Vec<String>) -> String {
     let mut seen = BTreeSet::new();
     let notes: Vec<_> = notes.into_iter().filter(|note| seen.insert(note.clone())).collect();

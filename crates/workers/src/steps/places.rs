@@ -18,45 +18,45 @@ use crate::{
 /// Login attempts at the consumers' address. A proxy there may take a moment to learn a new password.
 const TRIES_FOR_CONSUMERS: u32 = 3;
 const BETWEEN_TRIES: Duration = Duration::from_millis(400);
-/// After a refusal there, while the application may be without a login.
+/// The retry delay after a refusal there. It is short, because the application may have no working login.
 const TRIED_AGAIN_AFTER: Span = Span(500);
 
-/// The places of a target, by what it says itself within `within`.
+/// Queries a target for its places, with `within` as the timeout.
 pub async fn list_places(check: Check, tools: Arc<dyn Tools>, within: Duration) -> Result<Vec<Place>, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
     let list = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
-        timeout(within, provider.places()).await.map_err(silent)?
+        timeout(within, provider.places()).await.map_err(timed_out)?
     };
     thread_pool::run(secrets, list).await?
 }
 
-/// Proves that a candidate is accepted, also where consumers are sent.
+/// Verifies that the target accepts the candidate, including at the consumers' address.
 pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
-    let held = candidate(rotation)?;
-    let verified = provider.verify(&held.login).await?;
+    let opened = candidate(rotation)?;
+    let verified = provider.verify(&opened.login).await?;
     let mut notes = vec![verified.note];
     let mut places = verified.places;
     let lagging = places.iter().find(|(_, probe)| probe.is_lagging()).map(|(place, _)| place.clone());
     // Applications may read at any replica. Waiting for it costs nothing while the login in use still works.
     let has_overlap = rotation.current.is_some() && rotation.strategy.has_overlap();
     if let Some(replica) = lagging.as_ref().filter(|_| has_overlap) {
-        return Err(waiting_for(replica, held));
+        return Err(waiting_for(replica, opened));
     }
-    if let Some((place, probe)) = probe_for_consumers(&held.login, provider).await {
+    if let Some((place, probe)) = probe_for_consumers(&opened.login, provider).await {
         match &probe {
             Probe::Live | Probe::Admitted(_) => {
                 notes.push(format!("it logs in at {place}, where consumers connect"))
             }
-            Probe::Refused(why) => {
+            Probe::Refused(reason) => {
                 // A pooler may look passwords up at the replica.
                 return match lagging {
-                    Some(replica) => Err(waiting_for(&replica, held)),
-                    None => Ok(refused_for_consumers(held, &place, why)),
+                    Some(replica) => Err(waiting_for(&replica, opened)),
+                    None => Ok(refused_for_consumers(opened, &place, reason)),
                 };
             }
-            Probe::Unknown(_) if probe.is_lagging() => return Err(waiting_for(&place, held)),
+            Probe::Unknown(_) if probe.is_lagging() => return Err(waiting_for(&place, opened)),
             Probe::Unknown(fault) if place.is_empty() => return Err(fault.clone()),
             Probe::Unknown(fault) if rotation.has_worked_at(&place) => {
                 return Err(fault.clone().within(&format!("{place}, where consumers connect")));
@@ -65,19 +65,22 @@ pub(super) async fn verify(rotation: &Rotation, provider: &dyn Provider) -> Resu
             Probe::Unknown(fault) => {
                 notes.push(format!("{place}, where consumers connect, could not be tried: {fault}"))
             }
-            Probe::Unasked(why) => {
-                notes.push(format!("{place}, where consumers connect, could not be tried: {why}"))
+            Probe::Unasked(reason) => {
+                notes.push(format!("{place}, where consumers connect, could not be tried: {reason}"))
             }
         }
         places.retain(|(known, _)| *known != place);
         places.push((place, probe));
     }
-    let sights = places.into_iter().map(|(place, probe)| sight(held, place, probe)).collect();
+    let sights = places.into_iter().map(|(place, probe)| sight(opened, place, probe)).collect();
     Ok(seen(joined(notes), sights))
 }
 
-fn waiting_for(replica: &str, held: &OpenedVersion) -> Fault {
-    Fault::unreachable(format!("waiting for {replica} to replay the password of `{}`", held.login.principal))
+fn waiting_for(replica: &str, opened: &OpenedVersion) -> Fault {
+    Fault::unreachable(format!(
+        "waiting for {replica} to replay the password of `{}`",
+        opened.login.principal
+    ))
 }
 
 pub(super) async fn probe_for_consumers(login: &Login, provider: &dyn Provider) -> Option<(String, Probe)> {
@@ -92,17 +95,17 @@ pub(super) async fn probe_for_consumers(login: &Login, provider: &dyn Provider) 
     Some(last)
 }
 
-fn refused_for_consumers(held: &OpenedVersion, place: &str, why: &str) -> StepOutcome {
+fn refused_for_consumers(opened: &OpenedVersion, place: &str, reason: &str) -> StepOutcome {
     let message = format!(
-        "`{}` is refused at {place}, where consumers connect: {why}; what stands there has to take passwords from the target, not from a \
+        "`{}` is refused at {place}, where consumers connect: {reason}; what stands there has to take passwords from the target, not from a \
          list of its own",
-        held.login.principal
+        opened.login.principal
     );
     let failure = Failure { class: FailureClass::RejectedByTarget, message };
     StepOutcome::Failed { failure, retry_after: TRIED_AGAIN_AFTER }
 }
 
-/// How a login stands at the places that answer. While nobody has another one, the others are left out, as they were at the install.
+/// Returns a login's liveness, ignoring unreachable places as the install did. Used while there is no other login.
 pub(super) async fn liveness_where_it_answers(login: &Login, provider: &dyn Provider) -> Liveness {
     let seen = provider.probe_everywhere(login).await;
     let seen: Vec<Liveness> = seen.iter().map(|(_, probe)| probe.liveness()).collect();
@@ -118,12 +121,12 @@ pub(super) fn severed(
 ) -> StepOutcome {
     let mut notes = vec![cut(severed)];
     notes.extend(unseen);
-    let missed = |held: &OpenedVersion| {
-        let version = held.number;
-        let at = |(place, why): &(String, String)| AtPlace {
+    let missed = |opened: &OpenedVersion| {
+        let version = opened.number;
+        let at = |(place, reason): &(String, String)| AtPlace {
             place: place.clone(),
             found: PlaceStatus::NotReached,
-            note: format!("what was open may go on: {}", without_place(why, place)),
+            note: format!("what was open may go on: {}", without_place(reason, place)),
         };
         severed.missed.iter().map(move |it| Sight { version, at: at(it) }).collect::<Vec<_>>()
     };
@@ -138,10 +141,10 @@ pub(super) async fn prove_refused(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let (mut notes, mut sights) = (Vec::new(), Vec::new());
-    for held in retiring {
-        let seen = provider.probe_everywhere(&held.login).await;
-        let is_silent = |(_, probe): &(String, Probe)| matches!(probe, Probe::Unknown(_));
-        if seen.iter().all(is_silent) {
+    for opened in retiring {
+        let seen = provider.probe_everywhere(&opened.login).await;
+        let is_unreachable = |(_, probe): &(String, Probe)| matches!(probe, Probe::Unknown(_));
+        if seen.iter().all(is_unreachable) {
             let fault = seen.into_iter().find_map(|(_, probe)| match probe {
                 Probe::Unknown(fault) => Some(fault),
                 Probe::Live | Probe::Admitted(_) | Probe::Refused(_) | Probe::Unasked(_) => None,
@@ -150,17 +153,19 @@ pub(super) async fn prove_refused(
         }
         for (place, probe) in seen {
             let at = if place.is_empty() { String::new() } else { format!(" at {place}") };
-            let name = &held.login.principal;
+            let name = &opened.login.principal;
             let live = match &probe {
                 Probe::Live => format!("`{name}` still logs in{at}"),
-                Probe::Admitted(why) => format!("the password of `{name}` is still accepted{at}: {why}"),
-                Probe::Refused(why) => {
-                    notes.push(format!("`{name}`{at}: {why}"));
-                    sights.push(sight(held, place, probe));
+                Probe::Admitted(reason) => {
+                    format!("the password of `{name}` is still accepted{at}: {reason}")
+                }
+                Probe::Refused(reason) => {
+                    notes.push(format!("`{name}`{at}: {reason}"));
+                    sights.push(sight(opened, place, probe));
                     continue;
                 }
                 Probe::Unknown(_) | Probe::Unasked(_) => {
-                    let sight = sight(held, place, probe);
+                    let sight = sight(opened, place, probe);
                     notes.push(format!("`{name}`{at}: {}, {}", sight.at.found.as_str(), sight.at.note));
                     sights.push(sight);
                     continue;
@@ -173,20 +178,20 @@ pub(super) async fn prove_refused(
     Ok(seen(joined(notes), sights))
 }
 
-/// Where there is one place alone, it needs no name and no account of its own.
+/// Builds the outcome. A target's only place has no name, and is not recorded separately.
 fn seen(note: String, mut places: Vec<Sight>) -> StepOutcome {
     places.retain(|sight| !sight.at.place.is_empty());
     if places.is_empty() { done(note) } else { StepOutcome::Seen { note, places } }
 }
 
-fn sight(held: &OpenedVersion, place: String, probe: Probe) -> Sight {
+fn sight(opened: &OpenedVersion, place: String, probe: Probe) -> Sight {
     let (found, note) = match probe {
         Probe::Live => (PlaceStatus::Works, String::new()),
-        Probe::Admitted(why) => (PlaceStatus::Works, why),
-        Probe::Refused(why) => (PlaceStatus::Refused, why),
+        Probe::Admitted(reason) => (PlaceStatus::Works, reason),
+        Probe::Refused(reason) => (PlaceStatus::Refused, reason),
         Probe::Unknown(fault) => (PlaceStatus::NotReached, fault.message),
-        Probe::Unasked(why) => (PlaceStatus::CannotBeAsked, why),
+        Probe::Unasked(reason) => (PlaceStatus::CannotBeAsked, reason),
     };
     let note = without_place(&note, &place).to_owned();
-    Sight { version: held.number, at: AtPlace { place, found, note } }
+    Sight { version: opened.number, at: AtPlace { place, found, note } }
 }

@@ -1,5 +1,5 @@
 //! Proxies that read passwords from a store instead of the target, as RDS Proxy does. They learn a new login only when it is
-//! published, so it is tried there after the stores have been flipped.
+//! published, so it is probed there after the stores have been updated.
 
 use model::process::attempt::{FailureClass, Step};
 use provider_sdk::{Fault, Probe, Provider, rds_host::is_rds_proxy};
@@ -38,19 +38,19 @@ pub(super) async fn verify(
     let login = &candidate(rotation)?.login;
     let Some((place, probe)) = probe_for_consumers(login, provider).await else { return Ok(None) };
     let is_lagging = probe.is_lagging();
-    let why = match probe {
+    let reason = match probe {
         Probe::Live | Probe::Admitted(_) => {
             return Ok(Some(format!("it logs in at {place}, where consumers connect")));
         }
-        Probe::Refused(why) => why,
+        Probe::Refused(reason) => reason,
         Probe::Unknown(fault) if is_lagging || fault.class == FailureClass::RejectedByTarget => fault.message,
         Probe::Unknown(fault) if place.is_empty() => return Err(fault),
         // Consumers may be able to reach an address that this node cannot.
-        Probe::Unknown(Fault { message: why, .. }) | Probe::Unasked(why) => {
-            return Ok(Some(format!("{place}, where consumers connect, could not be tried: {why}")));
+        Probe::Unknown(Fault { message: reason, .. }) | Probe::Unasked(reason) => {
+            return Ok(Some(format!("{place}, where consumers connect, could not be tried: {reason}")));
         }
     };
-    let refused = format!("`{}` is refused at {place}, where consumers connect: {why}", login.principal);
+    let refused = format!("`{}` is refused at {place}, where consumers connect: {reason}", login.principal);
     if task.failures >= PATIENT_ATTEMPTS {
         return Err(Fault::rejected(refused)
             .advised("check that the proxy reads this credential's secret in the store"));

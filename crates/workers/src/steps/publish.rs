@@ -19,13 +19,13 @@ pub(super) async fn publish(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let bundle = bundle(task, rotation, candidate(rotation)?)?;
-    for placed in &rotation.placements {
-        let within = |fault| at_store(fault, placed.store.name.as_str(), &placed.path);
-        let store = tools.store(placed).await.map_err(within)?;
+    for placement in &rotation.placements {
+        let with_context = |fault| at_store(fault, placement.store.name.as_str(), &placement.path);
+        let store = tools.store(placement).await.map_err(with_context)?;
         // Staged again: a store may have been added, or the target have moved, since the install.
-        store.stage(&placed.path, &bundle).await.map_err(within)?;
+        store.stage(&placement.path, &bundle).await.map_err(with_context)?;
         crash_point!("publish.staged");
-        store.promote(&placed.path, &bundle).await.map_err(within)?;
+        store.promote(&placement.path, &bundle).await.map_err(with_context)?;
     }
     let flipped = match rotation.placements.len() {
         0 => "no stores beside `builtin`".to_owned(),

@@ -15,7 +15,8 @@ use crate::{
 /// Failed attempts to remove an unused candidate from a store before the abort goes on without that.
 const UNSTAGE_RETRIES: u32 = 3;
 
-/// The target first, then the stores, then the candidate's end: what consumers are sent back to must work.
+/// Restores the target, then the stores, and then retires the candidate. The old login must work before consumers
+/// return to it.
 pub(super) async fn rollback(
     task: &Task,
     rotation: &Rotation,
@@ -48,19 +49,19 @@ pub(super) async fn rollback(
         return Ok(done("the target had not issued a value"));
     }
     restore(task, rotation, tools, candidate).await?;
-    if let Some(held) = current.filter(|_| rotation.is_reverting) {
-        let (previous, aborted) = (held.number, candidate.number);
+    if let Some(version) = current.filter(|_| rotation.is_reverting) {
+        let (previous, aborted) = (version.number, candidate.number);
         return Ok(done(format!(
             "version {previous} logs in; version {aborted} keeps working until its users have switched back"
         )));
     }
-    let ending = RetireRequest { login: &candidate.login, survivor: current.map(|held| &held.login) };
-    if disables_admin(task, &ending) {
+    let request = RetireRequest { login: &candidate.login, survivor: current.map(|version| &version.login) };
+    if disables_admin(task, &request) {
         return Err(admin_not_disabled(&candidate.login.principal));
     }
-    let mut notes = vec![provider.retire(&ending).await?];
+    let mut notes = vec![provider.retire(&request).await?];
     if tells_sessions_apart(task, tools, candidate, current)? {
-        notes.push(cut(&provider.sever(&ending).await?));
+        notes.push(cut(&provider.sever(&request).await?));
     }
     match provider.probe(&candidate.login).await {
         Probe::Refused(_) => {}
@@ -71,7 +72,7 @@ pub(super) async fn rollback(
         Probe::Unasked(why) => return Err(Fault::permanent(why)),
     }
     notes.push(match current {
-        Some(held) => format!("version {} logs in", held.number),
+        Some(version) => format!("version {} logs in", version.number),
         None => "there was no version before".to_owned(),
     });
     Ok(done(joined(notes)))
@@ -128,7 +129,7 @@ async fn unstage(
     }
 }
 
-/// Whether some place of the target is seen to have this very value: it accepts the login, and not any password.
+/// Whether any place of the target has exactly this value: it accepts the login and refuses a wrong password.
 async fn is_accepted(
     task: &Task,
     tools: &dyn Tools,
@@ -160,17 +161,17 @@ async fn restore(
     tools: &dyn Tools,
     candidate: &OpenedVersion,
 ) -> Result<(), Fault> {
-    let back = rotation.current.as_ref().map(|held| bundle(task, rotation, held)).transpose()?;
+    let previous = rotation.current.as_ref().map(|version| bundle(task, rotation, version)).transpose()?;
     let bundle = bundle(task, rotation, candidate)?;
-    for placed in &rotation.placements {
-        let within = |fault| at_store(fault, placed.store.name.as_str(), &placed.path);
-        let store = tools.store(placed).await.map_err(within)?;
-        store.restore(&placed.path, &bundle, back.as_ref()).await.map_err(within)?;
+    for placement in &rotation.placements {
+        let with_context = |fault| at_store(fault, placement.store.name.as_str(), &placement.path);
+        let store = tools.store(placement).await.map_err(with_context)?;
+        store.restore(&placement.path, &bundle, previous.as_ref()).await.map_err(with_context)?;
     }
     Ok(())
 }
 
-/// Whether cutting the candidate's sessions spares those of the version that is wanted back.
+/// Whether the candidate's sessions can be closed without closing those of the version being restored.
 pub(super) fn tells_sessions_apart(
     task: &Task,
     tools: &dyn Tools,

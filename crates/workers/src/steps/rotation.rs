@@ -39,17 +39,17 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
         Step::Verify => places::verify(rotation, provider).await,
         Step::Publish => publish::publish(task, rotation, tools, provider).await,
         Step::Retire => {
-            let known = done(retire(task, rotation, provider).await?);
-            inherited::end(task, rotation, tools, provider, known).await
+            let outcome = done(retire(task, rotation, provider).await?);
+            inherited::end(task, rotation, tools, provider, outcome).await
         }
         Step::Sever => {
-            let known = sever(task, rotation, tools, provider).await?;
-            inherited::end(task, rotation, tools, provider, known).await
+            let outcome = sever(task, rotation, tools, provider).await?;
+            inherited::end(task, rotation, tools, provider, outcome).await
         }
         Step::ProveRefused => {
             let proven = places::prove_refused(task, tools, &rotation.retiring, provider).await;
-            if let Some(survivor) = rotation.survivor.as_ref().map(|held| &held.login)
-                && rotation.retiring.iter().any(|held| held.login.principal == survivor.principal)
+            if let Some(survivor) = rotation.survivor.as_ref().map(|version| &version.login)
+                && rotation.retiring.iter().any(|version| version.login.principal == survivor.principal)
             {
                 provider.accounts().clear_failures(survivor).await;
             }
@@ -60,7 +60,7 @@ pub(super) async fn step(task: &Task, rotation: &Rotation, tools: &dyn Tools) ->
     }
 }
 
-/// Whom the next version logs in as.
+/// Returns the user of the next version.
 fn successor(rotation: &Rotation) -> &str {
     rotation.strategy.successor_of(rotation.former_user.as_deref())
 }
@@ -110,9 +110,9 @@ async fn unrecorded(
     account: &str,
     provider: &dyn Provider,
 ) -> Result<Vec<String>, Fault> {
-    let mut there = provider.issuer().list_keys(account).await?;
-    there.retain(|principal| !recorded.contains(principal));
-    Ok(there)
+    let mut keys = provider.issuer().list_keys(account).await?;
+    keys.retain(|principal| !recorded.contains(principal));
+    Ok(keys)
 }
 
 pub(super) async fn take_back_unrecorded(
@@ -137,11 +137,11 @@ async fn issue(
     let account = &reserved.login.principal;
     provider.preflight(wanted(rotation)).await.map_err(harmless)?;
     take_back_unrecorded(rotation, account, provider).await.map_err(harmless)?;
-    let like = bundle(task, rotation, reserved)?;
-    for placed in &rotation.placements {
-        let within = |fault| harmless(at_store(fault, placed.store.name.as_str(), &placed.path));
-        let store = tools.store(placed).await.map_err(within)?;
-        store.check(&placed.path, &like).await.map_err(within)?;
+    let sample = bundle(task, rotation, reserved)?;
+    for placement in &rotation.placements {
+        let with_context = |fault| harmless(at_store(fault, placement.store.name.as_str(), &placement.path));
+        let store = tools.store(placement).await.map_err(with_context)?;
+        store.check(&placement.path, &sample).await.map_err(with_context)?;
     }
     let key = format!("{}-{}", rotation.credential, reserved.number);
     let login = provider.issuer().issue_key(account, &key).await?;
@@ -151,37 +151,37 @@ async fn issue(
     Ok(StepOutcome::Issued { principal: login.principal, sealed })
 }
 
-/// Stores first: whatever the target may accept can be read by someone.
+/// Stages the candidate in the stores before installing it, so that any value the target accepts can be recovered.
 async fn install(
     task: &Task,
     rotation: &Rotation,
     tools: &dyn Tools,
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
-    let held = candidate(rotation)?;
+    let version = candidate(rotation)?;
     provider.preflight(wanted(rotation)).await.map_err(harmless)?;
-    let bundle = bundle(task, rotation, held)?;
-    for placed in &rotation.placements {
-        let staged = match tools.store(placed).await {
-            Ok(store) => store.stage(&placed.path, &bundle).await,
+    let bundle = bundle(task, rotation, version)?;
+    for placement in &rotation.placements {
+        let staged = match tools.store(placement).await {
+            Ok(store) => store.stage(&placement.path, &bundle).await,
             Err(fault) => Err(fault),
         };
         // A value that is staged and not installed does no harm, so the outcome is not in doubt.
-        staged.map_err(|fault| harmless(at_store(fault, placed.store.name.as_str(), &placed.path)))?;
+        staged.map_err(|fault| harmless(at_store(fault, placement.store.name.as_str(), &placement.path)))?;
     }
     crash_point!("install.staged");
     let overlaps = matches!(rotation.strategy, Strategy::Overlapping { .. });
-    provider.install(&InstallRequest { overlaps, ..installing(rotation, &held.login) }).await.map(done)
+    provider.install(&InstallRequest { overlaps, ..installing(rotation, &version.login) }).await.map(done)
 }
 
 async fn probe(task: &Task, rotation: &Rotation, tools: &dyn Tools, provider: &dyn Provider) -> StepOutcome {
     let mut seen = [Liveness::Absent; 2];
-    for (seen, held) in seen.iter_mut().zip([&rotation.candidate, &rotation.current]) {
-        // A value that was never recorded cannot be used: the next install takes it back.
-        if let Some(held) = held.as_ref().filter(|held| !held.login.material.is_empty()) {
+    for (seen, version) in seen.iter_mut().zip([&rotation.candidate, &rotation.current]) {
+        // A value that was never recorded cannot be used. The next install removes it.
+        if let Some(version) = version.as_ref().filter(|version| !version.login.material.is_empty()) {
             *seen = match rotation.current {
-                Some(_) => provider.probe(&held.login).await.liveness(),
-                None => places::liveness_where_it_answers(&held.login, provider).await,
+                Some(_) => provider.probe(&version.login).await.liveness(),
+                None => places::liveness_where_it_answers(&version.login, provider).await,
             };
         }
     }
@@ -192,10 +192,10 @@ async fn probe(task: &Task, rotation: &Rotation, tools: &dyn Tools, provider: &d
 
 async fn retire(task: &Task, rotation: &Rotation, provider: &dyn Provider) -> Result<String, Fault> {
     let mut notes = Vec::new();
-    for held in &rotation.retiring {
-        let ending = ending(rotation, held);
+    for version in &rotation.retiring {
+        let ending = ending(rotation, version);
         notes.push(match disables_admin(task, &ending) {
-            true => spare_admin(&held.login, provider).await?,
+            true => spare_admin(&version.login, provider).await?,
             false => provider.retire(&ending).await?,
         });
     }
@@ -235,17 +235,17 @@ async fn sever(
     provider: &dyn Provider,
 ) -> Result<StepOutcome, Fault> {
     let mut all = ClosedSessions::default();
-    for held in &rotation.retiring {
+    for version in &rotation.retiring {
         if rotation.is_reverting
-            && !rollback::tells_sessions_apart(task, tools, held, rotation.survivor.as_ref())?
+            && !rollback::tells_sessions_apart(task, tools, version, rotation.survivor.as_ref())?
         {
             continue;
         }
-        let ending = ending(rotation, held);
+        let ending = ending(rotation, version);
         if disables_admin(task, &ending) {
             continue;
         }
-        let cut = match rotation.owed_at(held.number) {
+        let cut = match rotation.owed_at(version.number) {
             Some(places) => provider.sever_at(&ending, &places).await?,
             None => provider.sever(&ending).await?,
         };
@@ -258,12 +258,12 @@ async fn sever(
 /// Finds clients that have used old versions since they were last seen in use, or else since the new version was published.
 /// Versions of the same user are indistinguishable.
 async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutcome, Fault> {
-    let newest = rotation.survivor.as_ref().map(|held| &held.login.principal);
+    let newest = rotation.survivor.as_ref().map(|version| &version.login.principal);
     let mut users = Vec::new();
     let mut is_reported = false;
-    for held in rotation.retiring.iter().filter(|held| Some(&held.login.principal) != newest) {
-        let name = &held.login.principal;
-        match provider.inspector().logins_since(&held.login, rotation.watched_since).await? {
+    for version in rotation.retiring.iter().filter(|version| Some(&version.login.principal) != newest) {
+        let name = &version.login.principal;
+        match provider.inspector().logins_since(&version.login, rotation.watched_since).await? {
             // Some targets report use hours late. After a sighting, only a definite answer counts as quiet.
             LoginActivity::Unsupported if rotation.last_used.is_some() => {
                 users.push(format!("`{name}`: the target cannot confirm yet that its use has stopped"));
@@ -281,9 +281,9 @@ async fn watch(rotation: &Rotation, provider: &dyn Provider) -> Result<StepOutco
     })
 }
 
-/// What a rotation asks of the target before it changes anything.
+/// Returns the requirements that a rotation checks before it changes anything.
 fn wanted(rotation: &Rotation) -> Requirements<'_> {
-    let current = rotation.current.as_ref().map(|held| &held.login);
+    let current = rotation.current.as_ref().map(|version| &version.login);
     Requirements {
         current,
         is_own_login: rotation.is_own_login,
@@ -293,7 +293,7 @@ fn wanted(rotation: &Rotation) -> Requirements<'_> {
 }
 
 pub(super) fn installing<'a>(rotation: &'a Rotation, login: &'a Login) -> InstallRequest<'a> {
-    let current = rotation.current.as_ref().map(|held| &held.login);
+    let current = rotation.current.as_ref().map(|version| &version.login);
     let needed_until = rotation.needed_until;
     InstallRequest { login, current, needed_until, is_urgent: current.is_none(), overlaps: false }
 }
@@ -302,16 +302,19 @@ pub(super) fn candidate(rotation: &Rotation) -> Result<&OpenedVersion, Fault> {
     rotation.candidate.as_ref().ok_or_else(|| Fault::permanent("there is no candidate"))
 }
 
-pub(super) fn bundle(task: &Task, rotation: &Rotation, held: &OpenedVersion) -> Result<Bundle, Fault> {
-    Bundle::new(&rotation.credential, held.number, &task.target, &held.login)
+pub(super) fn bundle(task: &Task, rotation: &Rotation, version: &OpenedVersion) -> Result<Bundle, Fault> {
+    Bundle::new(&rotation.credential, version.number, &task.target, &version.login)
         .map_err(|error| Fault::permanent(format!("target `{}`: {error}", task.target.name)))
 }
 
-fn ending<'a>(rotation: &'a Rotation, held: &'a OpenedVersion) -> RetireRequest<'a> {
-    RetireRequest { login: &held.login, survivor: rotation.survivor.as_ref().map(|held| &held.login) }
+fn ending<'a>(rotation: &'a Rotation, version: &'a OpenedVersion) -> RetireRequest<'a> {
+    RetireRequest {
+        login: &version.login,
+        survivor: rotation.survivor.as_ref().map(|version| &version.login),
+    }
 }
 
-/// A failure before the target was asked for anything that lasts.
+/// Marks a fault as having happened before any lasting change at the target.
 fn harmless(mut fault: Fault) -> Fault {
     fault.effect = Effect::None;
     fault

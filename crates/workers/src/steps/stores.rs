@@ -18,7 +18,7 @@ use crate::{
     thread_pool,
 };
 
-/// Shorter texts could stand anywhere by chance.
+/// Shorter secrets could match as a substring by coincidence.
 const TELLING_BYTES: usize = 6;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct StoreLook {
 }
 
 impl StoreLook {
-    /// What is wrong, in one line. Notices are left out.
+    /// Returns the problems in one line, without notices.
     #[must_use]
     pub fn in_words(&self) -> String {
         let wrong: Vec<&str> = self
@@ -47,7 +47,7 @@ impl StoreLook {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairMode {
     Never,
-    /// Where nobody can lose a working login by it.
+    /// Only if no consumer can lose a working login.
     WhereSafe,
 }
 
@@ -56,31 +56,33 @@ pub async fn look_at_stores(
     published: Publication,
     tools: Arc<dyn Tools>,
     within: Duration,
-    mend: RepairMode,
+    repair_mode: RepairMode,
 ) -> StoreLook {
-    let each = within / u32::try_from(published.stores.len().max(1)).unwrap_or(u32::MAX);
+    let per_store = within / u32::try_from(published.stores.len().max(1)).unwrap_or(u32::MAX);
     let secrets = published.secrets();
-    let look = thread_pool::run(secrets, async move {
-        let mut look = StoreLook::default();
-        for placed in &published.stores {
+    let report = thread_pool::run(secrets, async move {
+        let mut report = StoreLook::default();
+        for placement in &published.stores {
             let mut notices = Vec::new();
-            let seen = timeout(each, examine(&published, placed, &*tools, mend, &mut notices)).await;
-            let silent = |_| Fault::unreachable(format!("no answer within {} ms", each.as_millis()));
-            let place = format!("store `{}`, secret `{}`", placed.store.name, placed.path);
-            match seen.map_err(silent).flatten() {
+            let seen =
+                timeout(per_store, examine(&published, placement, &*tools, repair_mode, &mut notices)).await;
+            let timed_out = |_| Fault::unreachable(format!("no answer within {} ms", per_store.as_millis()));
+            let place = format!("store `{}`, secret `{}`", placement.store.name, placement.path);
+            match seen.map_err(timed_out).flatten() {
                 Ok(StoreStatus::Right) => {}
-                Ok(StoreStatus::Mended(what)) => look.mended.push(format!("{place}: {what}")),
+                Ok(StoreStatus::Mended(what)) => report.mended.push(format!("{place}: {what}")),
                 Ok(StoreStatus::Wrong(one)) => {
-                    look.wrong.push(PreflightIssue { message: format!("{place}: {}", one.message), ..one });
+                    report.wrong.push(PreflightIssue { message: format!("{place}: {}", one.message), ..one });
                 }
-                Err(fault) => look.wrong.push(missing(fault.within(&place).message)),
+                Err(fault) => report.wrong.push(missing(fault.within(&place).message)),
             }
-            look.wrong
+            report
+                .wrong
                 .extend(notices.iter().map(|notice| PreflightIssue::notice(format!("{place}: {notice}"))));
         }
-        look
+        report
     });
-    look.await.unwrap_or_else(|fault| StoreLook { wrong: vec![missing(fault.message)], mended: Vec::new() })
+    report.await.unwrap_or_else(|fault| StoreLook { wrong: vec![missing(fault.message)], mended: Vec::new() })
 }
 
 enum StoreStatus {
@@ -95,41 +97,44 @@ fn missing(what: impl Into<String>) -> PreflightIssue {
 
 async fn examine(
     published: &Publication,
-    placed: &StorePlacement,
+    placement: &StorePlacement,
     tools: &dyn Tools,
-    mend: RepairMode,
+    repair_mode: RepairMode,
     notices: &mut Vec<String>,
 ) -> Result<StoreStatus, Fault> {
-    let (store, path) = (tools.store(placed).await?, placed.path.as_str());
-    let bundle = published.bundle(placed)?;
-    let held = store.read(path).await?;
-    if let Some(held) = &held
-        && let Err(fault) = placed.claims.check(path, held, &bundle)
+    let (store, path) = (tools.store(placement).await?, placement.path.as_str());
+    let bundle = published.bundle(placement)?;
+    let stored = store.read(path).await?;
+    if let Some(stored) = &stored
+        && let Err(fault) = placement.claims.check(path, stored, &bundle)
     {
         return Ok(StoreStatus::Wrong(PreflightIssue::refused(fault.message)));
     }
-    let data = held.as_ref().and_then(|held| held.data.as_ref());
+    let data = stored.as_ref().and_then(|stored| stored.data.as_ref());
     notices.extend(bundle.address_notices(data));
     let expected = bundle.keeping_address_of(data)?;
     store.check(path, &bundle).await?;
-    if let Some(ending) = store.renew_access().await? {
-        return Ok(StoreStatus::Wrong(missing(ending)));
+    if let Some(expiry_warning) = store.renew_access().await? {
+        return Ok(StoreStatus::Wrong(missing(expiry_warning)));
     }
-    let Some(held) = held.filter(|_| !bundle.login.material.is_empty()) else {
+    let Some(stored) = stored.filter(|_| !bundle.login.material.is_empty()) else {
         return Ok(StoreStatus::Right);
     };
-    let now = fields(held.data.as_ref());
-    if let Some(key) = undeclared(&bundle, &bundle.login, &now) {
+    let stored_fields = fields(stored.data.as_ref());
+    if let Some(key) = undeclared(&bundle, &bundle.login, &stored_fields) {
         return Ok(StoreStatus::Wrong(missing(format!(
             "`{key}` holds the password in use as well, and no rotation would write it: declare it under the store's `keys`, or remove it"
         ))));
     }
-    if let Some(key) = published.former.iter().find_map(|former| undeclared(&bundle, former, &now)) {
+    if let Some(key) = published.former.iter().find_map(|former| undeclared(&bundle, former, &stored_fields))
+    {
         return Ok(StoreStatus::Wrong(missing(format!(
             "`{key}` still holds the password before, which ends: declare it under the store's `keys`, or remove it"
         ))));
     }
-    let Some(difference) = difference(published, &expected, &now) else { return Ok(StoreStatus::Right) };
+    let Some(difference) = difference(published, &expected, &stored_fields) else {
+        return Ok(StoreStatus::Right);
+    };
     let provider = tools.provider(&published.target, published.access.as_ref())?;
     if !difference.may_be_replaced(published, provider.as_ref()).await {
         let what = difference.what;
@@ -138,17 +143,17 @@ async fn examine(
         ))));
     }
     let (what, version) = (difference.what, published.version.number);
-    if mend == RepairMode::Never {
+    if repair_mode == RepairMode::Never {
         return Ok(StoreStatus::Wrong(missing(format!(
             "consumers read {what} there; version {version} is put back within a quarter of an hour, or after a rotation that is open"
         ))));
     }
-    store.replace(path, &held, &bundle).await?;
+    store.replace(path, &stored, &bundle).await?;
     Ok(StoreStatus::Mended(format!("it held {what}, and has version {version} again")))
 }
 
-/// A key that is not written, with the secret of a login in it.
-fn undeclared(bundle: &Bundle, login: &Login, now: &Map<String, Value>) -> Option<String> {
+/// Finds a key that Revolve does not write, but that contains a secret of `login`.
+fn undeclared(bundle: &Bundle, login: &Login, stored_fields: &Map<String, Value>) -> Option<String> {
     let secrets = || login.material.iter().map(|(_, secret)| secret);
     let holds = |text: &str| {
         secrets().any(|secret| {
@@ -158,28 +163,34 @@ fn undeclared(bundle: &Bundle, login: &Login, now: &Map<String, Value>) -> Optio
                 || (secret.len() >= TELLING_BYTES && (text.contains(secret) || text.contains(&coded)))
         })
     };
-    let found = now.iter().find(|(key, value)| !bundle.is_ours(key) && value.as_str().is_some_and(holds));
+    let found =
+        stored_fields.iter().find(|(key, value)| !bundle.is_ours(key) && value.as_str().is_some_and(holds));
     found.map(|(key, _)| key.escape_debug().to_string())
 }
 
-/// What a secret holds in the place of the published version.
+/// How a stored secret differs from the published version.
 struct Difference {
-    /// In words that follow "consumers read".
+    /// A description that completes "consumers read …".
     what: String,
     is: Other,
 }
 
 enum Other {
-    /// Nothing to log in with, or other values under keys that were declared to be ours.
+    /// The login is missing, or one of our declared keys has another value.
     Ours,
     Login(Login),
     /// A version that is newer than ours: this node is behind.
     Newer,
 }
 
-/// What differs from the published version; nothing where the first rotation has yet to write it.
-fn difference(published: &Publication, bundle: &Bundle, now: &Map<String, Value>) -> Option<Difference> {
-    let text = |key: &str| now.get(key).and_then(Value::as_str).unwrap_or_default();
+/// Compares a stored secret with the published version. Returns `None` if they match, or no rotation has written it
+/// yet.
+fn difference(
+    published: &Publication,
+    bundle: &Bundle,
+    stored_fields: &Map<String, Value>,
+) -> Option<Difference> {
+    let text = |key: &str| stored_fields.get(key).and_then(Value::as_str).unwrap_or_default();
     let names = bundle.login.material.iter().map(|(name, _)| name);
     let material = Material::new(names.map(|name| (name.to_owned(), text(name).into())));
     let user = text("username");
@@ -196,7 +207,7 @@ fn difference(published: &Publication, bundle: &Bundle, now: &Map<String, Value>
             .filter(|_| published.is_written)
             .map(|key| Difference { what: what(key), is: Other::Ours });
     }
-    let version = now.get("version").and_then(Value::as_u64).unwrap_or_default();
+    let version = stored_fields.get("version").and_then(Value::as_u64).unwrap_or_default();
     if text("credential") == bundle.credential.as_str() && version > u64::from(bundle.version) {
         return Some(Difference { what: format!("version {version}"), is: Other::Newer });
     }
@@ -205,7 +216,7 @@ fn difference(published: &Publication, bundle: &Bundle, now: &Map<String, Value>
 }
 
 impl Difference {
-    /// Whether nobody loses a working login: what is published works, and what is there does not, or is about to end.
+    /// Whether replacing is safe: the published login works, and the stored one does not or is about to be retired.
     async fn may_be_replaced(&self, published: &Publication, provider: &dyn Provider) -> bool {
         let login = match &self.is {
             Other::Newer => return false,
@@ -389,7 +400,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_may_be_a_working_login_is_told_and_left_alone() {
+    async fn a_login_that_may_work_is_reported_and_not_replaced() {
         let (service, mut published) = published().await;
         let memory = Memory::default();
         service.honour(&login("app", "by-hand-1"));

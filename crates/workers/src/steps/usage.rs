@@ -1,4 +1,4 @@
-//! Asks a target what a user may do and has done.
+//! Queries a target for a user's rights and their use.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use provider_sdk::Fault;
 use super::Tools;
 use crate::{deadline::timeout, task::Check, thread_pool};
 
-/// Changes nothing at the target, and ends after `within`.
+/// Read-only, with `within` as the timeout.
 pub async fn measure(
     check: Check,
     user: String,
@@ -16,9 +16,9 @@ pub async fn measure(
     tools: Arc<dyn Tools>,
     within: Duration,
 ) -> Result<Measurement, Fault> {
-    let silent = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
+    let timed_out = move |_| Fault::unreachable(format!("no answer within {} ms", within.as_millis()));
     let secrets = check.secrets();
-    let ask = async move {
+    let query = async move {
         let provider = tools.provider(&check.target, check.access.as_ref())?;
         let usage = match &gate {
             Some(evidence) => match provider.inspector().access_stats_with_gate(&user, evidence).await {
@@ -38,5 +38,5 @@ pub async fn measure(
         }
         Ok(measured.bounded())
     };
-    thread_pool::run(secrets, async move { timeout(within, ask).await.map_err(silent)? }).await?
+    thread_pool::run(secrets, async move { timeout(within, query).await.map_err(timed_out)? }).await?
 }
