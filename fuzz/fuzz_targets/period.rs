@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &str| server::fuzz::period(input));
+libfuzzer_sys::fuzz_target!(|input: &str| dashboard::fuzz::period(input));

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &str| server::fuzz::task_receipt(input));
+libfuzzer_sys::fuzz_target!(|input: &str| node::fuzz::task_receipt(input));

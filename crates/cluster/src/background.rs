@@ -1,12 +1,14 @@
 //! Runs work outside the async runtime's threads. Long-running work gets a lower priority. Otherwise, on a host with
 //! few cores, the state and snapshot writers would compete with the log, which callers are waiting for.
 
-use std::{io, sync::Once, thread};
+use std::{io, thread};
 
+#[cfg(target_os = "linux")]
 use rustix::{process::setpriority_process, thread::gettid};
 use tokio::sync::oneshot;
 
 /// Nice value of a background thread. Against a busy thread of normal priority it gets about a quarter of a core.
+#[cfg(target_os = "linux")]
 const NICE: i32 = 5;
 
 /// Runs file operations outside the runtime's threads.
@@ -31,8 +33,9 @@ pub(crate) async fn in_background<T: Send + 'static>(
 
 /// Lowers the priority of the calling thread. This is permanent, because an unprivileged process cannot raise it again.
 /// Linux keeps a priority per thread, addressed by the thread id.
+#[cfg(target_os = "linux")]
 pub(crate) fn lower_priority() {
-    static LOGGED: Once = Once::new();
+    static LOGGED: std::sync::Once = std::sync::Once::new();
     if let Err(error) = setpriority_process(Some(gettid()), NICE) {
         LOGGED.call_once(|| {
             tracing::warn!(
@@ -44,7 +47,11 @@ pub(crate) fn lower_priority() {
     }
 }
 
-#[cfg(test)]
+/// Other systems have one nice value for the whole process.
+#[cfg(not(target_os = "linux"))]
+pub(crate) const fn lower_priority() {}
+
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use rustix::process::getpriority_process;
 

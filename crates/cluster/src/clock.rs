@@ -149,12 +149,18 @@ fn majority_offset(mut offsets: Vec<i64>, nodes: usize) -> Option<i64> {
     (largest.len() > nodes / 2).then(|| if largest.contains(&0) { 0 } else { largest[largest.len() / 2] })
 }
 
+/// A monotonic clock that keeps running while the host is suspended. On macOS the ordinary one does.
+#[cfg(target_os = "linux")]
+const MONOTONIC_CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
+#[cfg(not(target_os = "linux"))]
+const MONOTONIC_CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
+
 fn read_system() -> ClockSample {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let monotonic = clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from);
+    let monotonic = clock_gettime(MONOTONIC_CLOCK).map(Duration::from);
     ClockSample {
         wall: Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)),
-        monotonic: monotonic.expect("every Linux since 2.6.39 has this clock"),
+        monotonic: monotonic.expect("every supported system has this clock"),
     }
 }
 

@@ -12,6 +12,8 @@ mod export;
 mod filter;
 mod findings;
 mod first_steps;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod grants;
 mod history;
 mod inventory;
@@ -35,7 +37,6 @@ mod timeline;
 
 use std::{ops::Deref, sync::Arc};
 
-pub use audit::period::Period;
 use axum::{
     Router,
     extract::Request,

@@ -7,6 +7,8 @@ pub mod consensus;
 pub mod error;
 pub mod evidence;
 pub mod files;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod join;
 pub mod keys;
 pub mod ledger_file;

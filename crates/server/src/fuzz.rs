@@ -39,29 +39,11 @@ pub fn consumer_file(text: &str) {
     }
 }
 
-/// Panics if a period parsed for the audit page does not end after it starts.
-pub fn period(text: &str) {
-    let (now, zone) = (model::time::Time(1_800_000_000_000), jiff::tz::TimeZone::UTC);
-    if let Ok(period) = dashboard::Period::parse(text, now, &zone) {
-        assert!(period.from < period.until);
-    }
-}
-
 pub fn scim_filter(text: &str) {
     if let Ok(filter) = http_api::scim::filter::Filter::parse(text) {
         let user = model::access::directory::DirectoryUser::new("id".to_owned(), text.to_owned());
         filter.matches(&model::State::default(), &user);
     }
-}
-
-/// Panics if the text verifies as a receipt against a key that never signed one.
-pub fn task_receipt(text: &str) {
-    let mut keys = node::evidence::task_receipt::TrustedKeys::default();
-    let set =
-        r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
-    assert_eq!(keys.add_set(set), Ok(()));
-    assert!(node::evidence::task_receipt::verify(text, &keys).is_err());
-    let _ = keys.add_set(text);
 }
 
 #[cfg(test)]

@@ -5,12 +5,8 @@
 use std::{any::Any, future::Future, num::NonZero, sync::LazyLock, thread::available_parallelism};
 
 use provider_sdk::{Effect, Fault, Material, secret::hide};
-use rustix::{process::setpriority_process, thread::gettid};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
-
-/// The nice value of these threads, so that Raft and the API take priority when CPU is scarce.
-const NICE: i32 = 10;
 
 static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let cores = available_parallelism().map_or(1, NonZero::get);
@@ -42,8 +38,10 @@ fn said(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message").to_owned()
 }
 
+/// Lets Raft and API calls go first when processors are scarce. Only Linux has a nice value for each thread.
 fn stand_back() {
-    if let Err(error) = setpriority_process(Some(gettid()), NICE) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10) {
         tracing::debug!(%error, "failed to lower the priority of the target thread pool");
     }
 }

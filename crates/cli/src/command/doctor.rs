@@ -55,7 +55,7 @@ async fn folder(app: &App, data: PathBuf) -> Outcome {
     };
     let to_row = |Part { name, found }: Part| {
         let ok = found.is_ok();
-        PartShown { part: name, ok, found: found.unwrap_or_else(|problem| problem) }
+        PartShown { part: name, ok, found: found.unwrap_or_else(|problem| problem.to_string()) }
     };
     let parts: Vec<PartShown> = parts.into_iter().map(to_row).collect();
     let line = |part: &PartShown| {

@@ -119,7 +119,7 @@ fn strategy(
     for strategy in candidates {
         match kind.supports(target, &strategy) {
             Ok(()) => return Ok(strategy),
-            Err(reason) => last_reason = reason,
+            Err(reason) => last_reason = reason.to_string(),
         }
     }
     Err(CommandError::refused(last_reason, ""))

@@ -6,11 +6,6 @@ use std::{
     path::Path,
 };
 
-use nix::{
-    errno::Errno,
-    fcntl::{FallocateFlags, fallocate},
-};
-
 /// Creates a directory and syncs its parents, so that it survives a power loss.
 pub(crate) fn create_folder(dir: &Path) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|level| !level.as_os_str().is_empty() && !level.exists());
@@ -42,9 +37,26 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Whether preallocation changes the length of the file.
+#[derive(Clone, Copy)]
+pub(crate) enum FileLength {
+    Keep,
+    Extend,
+}
+
 /// Allocates disk space for the first `length` bytes of a file. Does nothing on file systems without `fallocate`, where
 /// each write allocates its own space.
-pub(crate) fn preallocate(file: &File, flags: FallocateFlags, length: u64) -> io::Result<()> {
+#[cfg(target_os = "linux")]
+pub(crate) fn preallocate(file: &File, file_length: FileLength, length: u64) -> io::Result<()> {
+    use nix::{
+        errno::Errno,
+        fcntl::{FallocateFlags, fallocate},
+    };
+
+    let flags = match file_length {
+        FileLength::Keep => FallocateFlags::FALLOC_FL_KEEP_SIZE,
+        FileLength::Extend => FallocateFlags::empty(),
+    };
     let length = i64::try_from(length).map_err(io::Error::other)?;
     loop {
         match fallocate(file, flags, 0, length) {
@@ -54,6 +66,11 @@ pub(crate) fn preallocate(file: &File, flags: FallocateFlags, length: u64) -> io
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) const fn preallocate(_: &File, _: FileLength, _: u64) -> io::Result<()> {
+    Ok(())
 }
 
 /// Returns whether the error means that the disk is full. Earlier writes are then intact, and the write can be retried.

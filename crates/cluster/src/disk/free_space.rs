@@ -16,10 +16,10 @@ use std::{
 };
 
 use model::name::NodeId;
-use nix::{fcntl::FallocateFlags, sys::statvfs::statvfs};
+use nix::sys::statvfs::statvfs;
 use tokio_util::sync::CancellationToken;
 
-use super::{preallocate, remove_if_exists};
+use super::{FileLength, preallocate, remove_if_exists};
 use crate::{background::blocking, sync::lock};
 
 const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
@@ -211,9 +211,10 @@ impl FreeSpace {
     }
 
     /// Free bytes without the reserve.
+    #[allow(clippy::useless_conversion, reason = "the block count has 32 bits on macOS")]
     fn available(&self) -> io::Result<u64> {
         let stat = statvfs(&self.dir).map_err(io::Error::from)?;
-        Ok(stat.blocks_available() * stat.fragment_size())
+        Ok(u64::from(stat.blocks_available()) * stat.fragment_size())
     }
 
     pub(crate) fn free_reserve(&self) -> io::Result<()> {
@@ -223,7 +224,7 @@ impl FreeSpace {
     /// On a file system that cannot preallocate, the reserve file stays empty.
     fn create_reserve(&self) -> io::Result<()> {
         let file = File::options().write(true).create(true).truncate(false).open(&self.reserve)?;
-        preallocate(&file, FallocateFlags::empty(), RESERVE_BYTES).or_else(|error| {
+        preallocate(&file, FileLength::Extend, RESERVE_BYTES).or_else(|error| {
             self.free_reserve()?;
             Err(error)
         })

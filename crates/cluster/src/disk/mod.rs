@@ -8,6 +8,7 @@ pub(crate) mod last_members;
 
 pub(crate) use data_folder::{DataFolder, FolderLock};
 pub(crate) use files::{
-    create_folder, invalid_data, is_disk_full, preallocate, remove_if_exists, sync_folder, write_durably,
+    FileLength, create_folder, invalid_data, is_disk_full, preallocate, remove_if_exists, sync_folder,
+    write_durably,
 };
 pub(crate) use free_space::FreeSpace;

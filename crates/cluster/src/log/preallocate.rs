@@ -7,7 +7,6 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use nix::fcntl::FallocateFlags;
 use raft_log::{ChunkId, RaftLog, Segment, codeq::Span as _};
 
 use super::{codec::LogTypes, disk_log::CHUNK_BYTES};
@@ -56,7 +55,7 @@ impl Preallocation {
         let full_chunk = minimum.max(CHUNK_BYTES as u64);
         // A failed attempt deletes the reserve file, so the second attempt can use its space.
         for length in [full_chunk, full_chunk, minimum] {
-            match preallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, length) {
+            match preallocate(&file, crate::disk::FileLength::Keep, length) {
                 Ok(()) => {
                     chunk.allocated = chunk.start + length;
                     return Ok(());

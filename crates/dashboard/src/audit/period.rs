@@ -20,7 +20,7 @@ pub enum PeriodError {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Period {
+pub(crate) struct Period {
     pub from: Time,
     /// Exclusive.
     pub until: Time,
@@ -136,6 +136,6 @@ mod tests {
     fn parsing_arbitrary_text_does_not_panic() {
         let seeds =
             ["last night", "3h to 1h ago", "2026-10-01 22:00 to 9999-12-31", "since 2026-10-01T22:00:00Z"];
-        fuzzing::survives_text(fuzzing::INPUTS, &seeds, server::fuzz::period);
+        fuzzing::survives_text(fuzzing::INPUTS, &seeds, crate::fuzz::period);
     }
 }

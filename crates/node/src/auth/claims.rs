@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 /// How far the clocks of an issuer and a node may differ.
-pub(super) const LEEWAY_SECONDS: u64 = 60;
+pub(crate) const LEEWAY_SECONDS: u64 = 60;
 const SPIFFE: &str = "spiffe://";
 
 /// The claims of a JWT. The signature is not verified here.
@@ -153,12 +153,12 @@ fn claim<'a>(claims: &'a Value, name: &str) -> &'a Value {
 }
 
 /// Returns the trust domain of a SPIFFE ID: `spiffe://corp` for `spiffe://corp/reports`.
-pub(super) fn trust_domain(id: &str) -> Option<&str> {
+pub(crate) fn trust_domain(id: &str) -> Option<&str> {
     let name = id.strip_prefix(SPIFFE)?.split('/').next().filter(|name| !name.is_empty())?;
     Some(&id[..SPIFFE.len() + name.len()])
 }
 
-pub(super) fn is_trust_domain(issuer: &str) -> bool {
+pub(crate) fn is_trust_domain(issuer: &str) -> bool {
     trust_domain(issuer) == Some(issuer)
 }
 

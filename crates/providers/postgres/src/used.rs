@@ -70,7 +70,7 @@ impl Server {
                 }
                 Err(fault) if at == 0 => return Err(fault),
                 Err(fault) => {
-                    drop(gaps.insert(format!("{place} did not respond: {}", fault.without(&place))))
+                    gaps.insert(format!("{place} did not respond: {}", fault.without(&place)));
                 }
             }
         }

@@ -203,7 +203,7 @@ async fn saved_file_formats_are_accepted_and_the_readable_copy_must_match() {
     assert_eq!(refused(json!({ "receipts": [] })), ReceiptError::Empty);
     let hmac = r#"{"keys": [{"kty": "oct", "k": "AAAA"}]}"#;
     assert_eq!(TrustedKeys::default().add_set(hmac), Err(ReceiptError::KeySet));
-    fuzzing::survives_text(fuzzing::INPUTS, &[&own, &files[1].0, hmac], server::fuzz::task_receipt);
+    fuzzing::survives_text(fuzzing::INPUTS, &[&own, &files[1].0, hmac], crate::fuzz::task_receipt);
 }
 
 fn node() -> Node {

@@ -1,0 +1,11 @@
+//! Entry points for the fuzz targets in `fuzz/`. Each must return for any input.
+
+/// Panics if the text verifies as a receipt against a key that never signed one.
+pub fn task_receipt(text: &str) {
+    let mut keys = crate::evidence::task_receipt::TrustedKeys::default();
+    let set =
+        r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
+    assert_eq!(keys.add_set(set), Ok(()));
+    assert!(crate::evidence::task_receipt::verify(text, &keys).is_err());
+    let _ = keys.add_set(text);
+}
