@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: measurements beside what a user would pick instead.
+//! `cargo xtask bench`: benchmarks that compare Revolve with the alternatives.
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -13,7 +13,7 @@ use crate::tools;
 use crate::tools::catalog::{OPENBAO, PGBOUNCER, POSTGRES, Tools, program};
 
 const NATS: Tools = &[program("nats-server", "nats-server")];
-/// etcd, and what its client is built with. Debian keeps the descriptions of `google.protobuf` apart from protoc.
+/// etcd, and the tools that build its client. Debian ships the `google.protobuf` definitions separately from protoc.
 const ETCD: Tools = &[
     program("etcd", "etcd-server"),
     program("strace", "strace"),
@@ -21,61 +21,61 @@ const ETCD: Tools = &[
     program("/usr/include/google/protobuf/descriptor.proto", "libprotobuf-dev"),
 ];
 
-/// What can be measured.
+/// The available benchmarks.
 #[derive(Subcommand)]
 pub enum Bench {
-    /// Three nodes of Revolve beside three of etcd: writes, failover, restart, memory, disk, rejoin, readers.
+    /// Compare three Revolve nodes with three etcd nodes: writes, failover, restart, memory, disk, rejoin, readers.
     #[command(disable_help_flag = true)]
     Raft {
-        /// Handed to the benchmark, such as `--quick` or `--only write,failover`; `--help` lists them all.
+        /// Passed to the benchmark, such as `--quick` or `--only write,failover`; `--help` lists them all.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Many PostgreSQL roles rotated at once, beside a bare loop of the same logins; many schedules due at one instant.
+    /// Rotate many PostgreSQL roles at once, compared with a plain loop of the same logins; fire schedules together.
     #[command(disable_help_flag = true)]
     Rotate {
-        /// Handed to the benchmark, such as `--roles 300` or `--schedules 0`.
+        /// Passed to the benchmark, such as `--roles 300` or `--schedules 0`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// One revocation and everybody's acknowledgement, beside the same with NATS JetStream.
+    /// Time one revocation until every consumer has acknowledged it, compared with NATS JetStream.
     #[command(disable_help_flag = true)]
     Feed {
-        /// Handed to the benchmark, such as `--consumers 1,100` or `--row 0`.
+        /// Passed to the benchmark, such as `--consumers 1,100` or `--row 0`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// PostgreSQL logins for one task each, beside a bare loop and beside OpenBao; decisions with many policies.
+    /// Lease PostgreSQL logins, compared with a plain loop and with OpenBao; time decisions with many policies.
     #[command(disable_help_flag = true)]
     Lease {
-        /// Handed to the benchmark, such as `--leases 300` or `--policies 0`.
+        /// Passed to the benchmark, such as `--leases 300` or `--policies 0`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// pgbench through a gate, beside PgBouncer.
+    /// Run pgbench through a gate, compared with PgBouncer.
     #[command(disable_help_flag = true)]
     Gate {
-        /// Handed to the benchmark, such as `--seconds 10` or `--clients 64`.
+        /// Passed to the benchmark, such as `--seconds 10` or `--clients 64`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// A cluster that grows to a million credentials: memory, disk, restart, status and pages at each size.
+    /// Grow a cluster to a million credentials, and measure memory, disk, restart, status and pages at each size.
     #[command(disable_help_flag = true)]
     Size {
-        /// Handed to the benchmark, such as `--credentials 100000` or `--nodes 1`.
+        /// Passed to the benchmark, such as `--credentials 100000` or `--nodes 1`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Events for many webhooks, beside a bare loop that sends the same requests.
+    /// Deliver events to many webhooks, compared with a plain loop that sends the same requests.
     #[command(disable_help_flag = true)]
     Webhooks {
-        /// Handed to the benchmark, such as `--receivers 200` or `--events 50`.
+        /// Passed to the benchmark, such as `--receivers 200` or `--events 50`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
 }
 
-/// Builds what is needed and measures. The exit code tells whether everything was measured, not who was faster.
+/// Builds and runs a benchmark. The exit code says whether every measurement completed, not which side was faster.
 pub fn run(bench: &Bench) -> ExitCode {
     match bench {
         Bench::Raft { args } => ended(raft(args)),
@@ -91,7 +91,7 @@ pub fn run(bench: &Bench) -> ExitCode {
 fn raft(args: &[String]) -> Result<()> {
     let mut bench = prepared(&release::build()?)?;
     bench.args(args);
-    succeed(&mut bench).context("not everything could be measured")
+    succeed(&mut bench).context("the benchmark did not complete")
 }
 
 /// Builds and runs a binary of `benches/cluster`.
@@ -102,19 +102,19 @@ fn with_cluster(program: &str, needs: &[Tools], args: &[String]) -> Result<()> {
     let built = root().join("target/release");
     let mut bench = Command::new(built.join(program));
     bench.env("REVOLVE_BIN", built.join("revolve")).envs(variables);
-    succeed(bench.args(args)).context("not everything could be measured")
+    succeed(bench.args(args)).context("the benchmark did not complete")
 }
 
-/// The benchmark with what it needs, for this build of `revolve`.
+/// Installs etcd, builds the Raft benchmark, and returns the command that runs it against `revolve`.
 fn prepared(revolve: &Path) -> Result<Command> {
     tools::install(ETCD)?;
     let etcd = tools::on_path("etcd").context("`etcd` is not on the PATH")?;
-    let folder = root().join("benches/raft");
+    let package_dir = root().join("benches/raft");
     let mut build = cargo();
-    // A target folder chosen for the workspace is not for this package: it is a workspace of its own.
-    build.current_dir(&folder).env_remove("CARGO_TARGET_DIR").args(["build", "--release"]);
+    // This package is a separate workspace, so it must not use the main workspace's target directory.
+    build.current_dir(&package_dir).env_remove("CARGO_TARGET_DIR").args(["build", "--release"]);
     succeed(&mut build)?;
-    let mut bench = Command::new(folder.join("target/release/raft-bench"));
+    let mut bench = Command::new(package_dir.join("target/release/raft-bench"));
     bench.arg("--revolve").arg(revolve).arg("--etcd").arg(etcd);
     bench.arg("--folder").arg(root().join("target/bench/raft"));
     Ok(bench)

@@ -1,4 +1,4 @@
-//! `cargo xtask chaos`: a released cluster under load and faults, and a verdict on what its clients saw.
+//! `cargo xtask chaos`: runs a release build as a cluster under load and faults, and checks what its clients observed.
 
 use std::process::{Command, ExitCode};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,21 +9,21 @@ use clap::Args;
 use crate::cargo::{cargo, root, succeed};
 use crate::steps::ended;
 
-/// How long, and which faults.
+/// The duration and faults of a chaos run.
 #[derive(Args)]
 pub struct Chaos {
-    /// How long to go on.
+    /// How long to run.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// Decides calls and faults; drawn from the clock when absent, and printed.
+    /// The seed for requests and faults. By default it is taken from the clock and printed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Proxies between the nodes, also where network namespaces are allowed.
+    /// Put proxies between the nodes even if network namespaces are available.
     #[arg(long)]
     proxied: bool,
 }
 
-/// Builds what is needed and runs it. Fails when a promise was broken, or nobody can tell.
+/// Builds and runs the chaos test. Fails if a guarantee was violated or the result is inconclusive.
 pub fn run(chaos: &Chaos) -> ExitCode {
     ended(try_run(chaos))
 }
@@ -34,7 +34,7 @@ fn try_run(chaos: &Chaos) -> Result<()> {
         None => SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs(),
     };
     let packages = ["--package", "revolve", "--package", "tests", "--bin", "revolve", "--bin", "chaos"];
-    // Apart from a target folder chosen by hand, so that the programs are where they are looked for.
+    // Ignore a custom target directory, because the binaries are expected in target/release.
     succeed(cargo().env_remove("CARGO_TARGET_DIR").args(["build", "--release"]).args(packages))?;
     let built = root().join("target/release");
     let mut command = Command::new(built.join("chaos"));

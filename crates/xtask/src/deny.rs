@@ -1,4 +1,4 @@
-//! cargo-deny: licences, sources and bans always; known vulnerabilities when their database can be had.
+//! Runs cargo-deny: always for licences, sources and bans, and for advisories if their database is reachable.
 
 use std::process::{Command, Stdio};
 
@@ -8,12 +8,12 @@ use crate::cargo::{cargo, root, succeed};
 use crate::steps::Coverage;
 use crate::tools::catalog::CARGO_DENY_VENV;
 
-/// The rules of deny.toml that need nothing but the lock file. Duplicate versions are left out of this report:
+/// Checks the rules of deny.toml that need only the lock file. Duplicate versions are not reported:
 /// `cargo deny check bans` lists them.
 pub fn rules() -> Result<Coverage> {
-    // The crates for other systems too, for which nothing was built here.
-    if !cargo().args(["fetch", "--locked"]).status().context("cannot start `cargo fetch`")?.success() {
-        println!("not every crate could be fetched: going on with those that are here");
+    // Also fetch the crates for other platforms, which no build on this host has downloaded.
+    if !cargo().args(["fetch", "--locked"]).status().context("failed to start `cargo fetch`")?.success() {
+        println!("failed to fetch some crates; continuing with the cached ones");
     }
     let mut command = deny()?;
     command.args(["--offline", "check", "--allow", "duplicate", "bans", "licenses", "sources"]);
@@ -21,13 +21,13 @@ pub fn rules() -> Result<Coverage> {
     Ok(Coverage::Whole)
 }
 
-/// Known vulnerabilities. An unreachable database is reported, not passed over; a found advisory is a failure.
+/// Checks for known vulnerabilities. An advisory fails the step; an unreachable database is reported as not checked.
 pub fn advisories() -> Result<Coverage> {
     let mut fetch = deny()?;
-    // A network that answers nothing, or a host that asks for a password, counts as unreachable.
+    // A stalled connection or a password prompt counts as unreachable.
     fetch.args(["fetch", "db"]).stdin(Stdio::null()).env("GIT_TERMINAL_PROMPT", "0");
     fetch.env("GIT_HTTP_LOW_SPEED_LIMIT", "1000").env("GIT_HTTP_LOW_SPEED_TIME", "30");
-    if !fetch.status().context("cannot start `cargo deny`")?.success() {
+    if !fetch.status().context("failed to start `cargo deny`")?.success() {
         return Ok(Coverage::Partly("advisories: their database could not be reached".to_string()));
     }
     succeed(deny()?.args(["--offline", "check", "advisories"]))?;

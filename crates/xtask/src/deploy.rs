@@ -1,5 +1,5 @@
-//! What stands in deploy/, checked with the tools of those who run it: systemd, hadolint, docker compose, kubectl and
-//! Helm with the schemas of Kubernetes, and promtool.
+//! Checks the files in deploy/ with the tools that operators use: systemd, hadolint, docker compose, kubectl, Helm,
+//! the Kubernetes schemas and promtool.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -10,9 +10,9 @@ use crate::cargo::{root, shown, succeed, test_env};
 use crate::package;
 use crate::tools::catalog::DEPLOY_VENV;
 
-/// Most that `systemd-analyze security` may find exposed, on its scale from 0 to 10.
+/// The highest acceptable exposure score from `systemd-analyze security`, on its scale from 0 to 10.
 const MOST_EXPOSED: f64 = 1.5;
-/// The oldest Kubernetes that has what the base uses, and the newest whose schemas are at hand.
+/// The oldest Kubernetes version that supports the base manifests, and the newest whose schemas are available.
 const KUBERNETES: [&str; 2] = ["1.31", "1.37"];
 const UNITS: [&str; 7] = [
     "systemd/revolve.service",
@@ -32,7 +32,7 @@ metadata:
 spec:
 ";
 
-/// Checks everything. `systemd-analyze` and `promtool` must be installed.
+/// Runs every check. `systemd-analyze` and `promtool` must be installed.
 pub fn check() -> Result<()> {
     let tools = DEPLOY_VENV.prepare()?;
     container(&tools)?;
@@ -57,11 +57,11 @@ fn deploy() -> PathBuf {
 fn container(tools: &Path) -> Result<()> {
     let containerfile = deploy().join("container/Containerfile");
     succeed(Command::new(tools.join("hadolint")).arg(containerfile))?;
-    let ignored = |path: &str| {
-        std::fs::read_to_string(root().join(path)).with_context(|| format!("cannot read `{path}`"))
+    let read = |path: &str| {
+        std::fs::read_to_string(root().join(path)).with_context(|| format!("failed to read `{path}`"))
     };
     let (podman, docker) = (".containerignore", "deploy/container/Containerfile.dockerignore");
-    ensure!(ignored(podman)? == ignored(docker)?, "`{podman}` and `{docker}` differ");
+    ensure!(read(podman)? == read(docker)?, "`{podman}` and `{docker}` differ");
     println!("container: linted");
     Ok(())
 }
@@ -73,24 +73,24 @@ fn compose(tools: &Path) -> Result<()> {
             Command::new(tools.join("docker-compose")).arg("--file").arg(file).args(["config", "--quiet"]),
         )?;
     }
-    println!("compose: understood");
+    println!("compose: valid");
     Ok(())
 }
 
 fn kubernetes(tools: &Path) -> Result<()> {
     let mut files = Vec::new();
-    for (overlay, folder) in
+    for (overlay, dir) in
         [("base", "kubernetes/base"), ("complete", "kubernetes/complete"), ("agent", "agent/kubernetes")]
     {
-        let folder = deploy().join(folder);
-        let rendered = answer(Command::new(tools.join("kubectl")).arg("kustomize").arg(&folder))?;
+        let dir = deploy().join(dir);
+        let rendered = answer(Command::new(tools.join("kubectl")).arg("kustomize").arg(&dir))?;
         let file = test_env().join(format!("deploy-{overlay}.yaml"));
         std::fs::write(&file, &rendered.stdout)?;
         files.push(file);
     }
     let chart = test_env().join("deploy-chart.yaml");
     answer(package::script("check_chart.py")?.args(&files[..2]).arg(&chart))
-        .context("the chart does not hold (after a change of the alerts, run `cargo xtask fix`)")?;
+        .context("the chart check failed (if you changed the alerts, run `cargo xtask fix`)")?;
     files.push(chart);
     for version in KUBERNETES {
         let mut validate = Command::new(tools.join("kubernetes-validate"));
@@ -104,17 +104,17 @@ fn kubernetes(tools: &Path) -> Result<()> {
 fn unit(file: &str) -> Result<()> {
     let mut security = Command::new("systemd-analyze");
     security.args(["security", "--offline=true", "--no-pager"]).arg(deploy().join(file));
-    let found = answer(&mut security)?;
-    let complaints = String::from_utf8_lossy(&found.stderr).into_owned();
-    ensure!(complaints.trim().is_empty(), "systemd does not take `{file}` as written:\n{complaints}");
-    let text = String::from_utf8_lossy(&found.stdout);
-    let score = exposure(&text).with_context(|| format!("no score in:\n{text}"))?;
-    ensure!(score <= MOST_EXPOSED, "`{file}` is exposed by {score}, and may be by {MOST_EXPOSED}");
-    println!("{file}: exposed by {score} of 10");
+    let output = answer(&mut security)?;
+    let warnings = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(warnings.trim().is_empty(), "systemd reports problems in `{file}`:\n{warnings}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let score = exposure(&text).with_context(|| format!("no exposure score in the output:\n{text}"))?;
+    ensure!(score <= MOST_EXPOSED, "`{file}` has an exposure score of {score}; the limit is {MOST_EXPOSED}");
+    println!("{file}: exposure score {score} of 10");
     Ok(())
 }
 
-/// The number in `→ Overall exposure level for revolve.service: 1.2 OK`.
+/// Parses the number in `→ Overall exposure level for revolve.service: 1.2 OK`.
 fn exposure(text: &str) -> Option<f64> {
     let (_, rest) = text.split_once("Overall exposure level for ")?;
     let (_, rest) = rest.split_once(": ")?;
@@ -122,21 +122,21 @@ fn exposure(text: &str) -> Option<f64> {
 }
 
 fn rules() -> Result<()> {
-    let folder = deploy().join("prometheus");
-    answer(Command::new("promtool").args(["check", "rules"]).arg(folder.join("rules.yaml")))?;
-    let tests = ["rules.test.yaml", "rules.days.test.yaml"].map(|name| folder.join(name));
+    let dir = deploy().join("prometheus");
+    answer(Command::new("promtool").args(["check", "rules"]).arg(dir.join("rules.yaml")))?;
+    let tests = ["rules.test.yaml", "rules.days.test.yaml"].map(|name| dir.join(name));
     answer(Command::new("promtool").args(["test", "rules"]).args(tests))?;
-    println!("prometheus: rules hold");
+    println!("prometheus: the rules are valid and pass their tests");
     Ok(())
 }
 
-/// Runs `command` quietly; prints its output when it fails.
+/// Runs `command` and captures its output. If it fails, the error includes that output.
 fn answer(command: &mut Command) -> Result<Output> {
-    let output = command.output().with_context(|| format!("cannot start `{}`", shown(command)))?;
+    let output = command.output().with_context(|| format!("failed to start `{}`", shown(command)))?;
     if !output.status.success() {
-        let (said, complained) =
+        let (stdout, stderr) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        bail!("`{}` ended with {}\n{said}{complained}", shown(command), output.status);
+        bail!("`{}` failed with {}\n{stdout}{stderr}", shown(command), output.status);
     }
     Ok(output)
 }
@@ -146,9 +146,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_score_is_found_in_what_systemd_says() {
-        let said = "  NAME  EXPOSURE\n\n→ Overall exposure level for revolve.service: 1.2 OK 🙂\n";
-        assert_eq!(exposure(said), Some(1.2));
+    fn the_exposure_score_is_parsed_from_systemd_output() {
+        let output = "  NAME  EXPOSURE\n\n→ Overall exposure level for revolve.service: 1.2 OK 🙂\n";
+        assert_eq!(exposure(output), Some(1.2));
         assert_eq!(exposure("→ Overall exposure level for x.service: much"), None);
         assert_eq!(exposure("Failed to load unit"), None);
     }

@@ -1,4 +1,4 @@
-//! `cargo xtask fix`: the changes that a machine can make. Run it before `verify`.
+//! `cargo xtask fix`: applies the automatic fixes. Run it before `verify`.
 
 use std::process::ExitCode;
 
@@ -6,7 +6,7 @@ use crate::cargo::{cargo, succeed};
 use crate::steps::{Coverage, Steps};
 use crate::{deploy, verify};
 
-/// Applies the lint fixes, formats what they left, and writes the files that follow from others.
+/// Applies clippy's fixes, formats the code, and regenerates the derived files.
 pub fn run() -> ExitCode {
     let mut steps = Steps::default();
     steps.run("lints", || verify::clippy(&["--fix", "--allow-dirty", "--allow-staged"]));

@@ -1,6 +1,6 @@
 //! `cargo xtask`: the commands that test, lint, benchmark and package the workspace, for developers and for CI.
 //! Nothing here is linked into `revolve`.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a build tool talks to its terminal")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a build tool prints to the terminal")]
 
 mod bench;
 mod cargo;
@@ -27,28 +27,28 @@ use clap::Parser;
 enum Task {
     /// Run the quick tests, or named suites with real servers.
     Test(test::TestArgs),
-    /// Build `revolve` as it is released, and say where it is.
+    /// Build `revolve` in release mode, and print its path.
     Release,
-    /// Make everything that people install, with checksums and an SBOM.
+    /// Build all release packages, with checksums and an SBOM.
     Package(package::Package),
-    /// Measure beside what a user would pick instead.
+    /// Run a benchmark that compares Revolve with the alternatives.
     Bench {
         #[command(subcommand)]
         bench: bench::Bench,
     },
-    /// Put a cluster under load and faults, and check that what its clients saw is linearizable.
+    /// Put a cluster under load and faults, and check that its clients' history is linearizable.
     Chaos(chaos::Chaos),
-    /// Run whole clusters in virtual time under faults drawn from seeds, and check every promise at every step.
+    /// Simulate whole clusters in virtual time under seeded faults, and check every invariant at every step.
     Sim(sim::Sim),
     /// Check formatting, lints, dependencies, documentation, deploy/ and the GitHub workflows. Never writes.
     Verify {
-        /// Leave out lints and documentation, which need a build.
+        /// Skip lints and documentation, which need a build.
         #[arg(long)]
         quick: bool,
     },
-    /// Check what stands in deploy/, as `verify` does too.
+    /// Check the files in deploy/. `verify` includes this check.
     Deploy,
-    /// Format, and apply the lint fixes that a machine can make.
+    /// Format the code, and apply the automatic lint fixes.
     Fix,
 }
 

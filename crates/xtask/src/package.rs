@@ -1,5 +1,5 @@
-//! `cargo xtask package`: everything that people install. The recipes are in deploy/package; this finds their tools, and
-//! those of tests/packages.
+//! `cargo xtask package`: builds the release packages. The scripts are in deploy/package; this module provides their
+//! tools, and those of tests/packages.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -14,26 +14,26 @@ use crate::steps::ended;
 use crate::tools::catalog::{PACKAGE_VENV, PACKAGING};
 use crate::tools::{self, CachedInstall};
 
-/// What a machine of the tests has beside a minimal Debian 12.
+/// The packages that the test host has in addition to a minimal Debian 12.
 const MACHINE: &str = "systemd,dbus,procps,ca-certificates,openssh-server,redis-server";
 
-/// What to pack, and where to.
+/// The binary to package, and the output directory.
 #[derive(Args)]
 pub struct Package {
-    /// Pack this program with quick compression, in place of a release build.
+    /// Package this binary with fast compression, instead of a release build.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
-    /// A new or empty folder [default: target/dist/VERSION, which is replaced]
+    /// A new or empty directory [default: target/dist/VERSION, which is replaced]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
-/// Makes the packages, and lists them with their sizes.
+/// Builds the packages, and lists them with their sizes.
 pub fn run(package: &Package) -> ExitCode {
     ended(make(package))
 }
 
-/// A script of deploy/package, with the Python that has its libraries.
+/// Returns a command that runs a script from deploy/package in its Python environment.
 pub fn script(name: &str) -> Result<Command> {
     let mut command = plain(PACKAGE_VENV.prepare()?.join("python"));
     command.arg("-B").arg(root().join("deploy/package").join(name));

@@ -1,4 +1,4 @@
-//! The program as it is released.
+//! `cargo xtask release`: the release build of `revolve`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,9 +8,9 @@ use anyhow::Result;
 use crate::cargo::{cargo, succeed, target};
 use crate::steps::ended;
 
-/// Builds the program, and says where it is.
+/// Builds the binary, and prints its path.
 pub fn run() -> ExitCode {
-    ended(build().map(|program| println!("{}", program.display())))
+    ended(build().map(|binary| println!("{}", binary.display())))
 }
 
 pub fn build() -> Result<PathBuf> {

@@ -43,7 +43,7 @@ pub fn pending() -> Result<Option<String>> {
 pub fn prepare() -> Result<PathBuf> {
     for (release, source) in missing_binaries()? {
         install(&release, &source)
-            .with_context(|| format!("cannot provide the binary of {}", release.version))?;
+            .with_context(|| format!("failed to provide the binary of {}", release.version))?;
     }
     // The sources and intermediate files take gigabytes, and are only useful while a release is left to build.
     remove_directory(&build_directory())?;
@@ -77,7 +77,7 @@ enum Source {
 
 fn missing_binaries() -> Result<Vec<(Release, Source)>> {
     let list = fs::read_to_string(root().join(RELEASES_FILE))
-        .with_context(|| format!("cannot read {RELEASES_FILE}"))?;
+        .with_context(|| format!("failed to read {RELEASES_FILE}"))?;
     let mut missing = Vec::new();
     for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let [version, commit, _format_level] = line.split_whitespace().collect::<Vec<_>>()[..] else {
@@ -98,7 +98,10 @@ fn find_source(release: &Release) -> Result<Source> {
     }
     let lookup = git().args(["cat-file", "-e", &format!("{}^{{commit}}", release.commit)]).output();
     ensure!(
-        lookup.with_context(|| format!("cannot run `git`: install it, or set {VARIABLE}"))?.status.success(),
+        lookup
+            .with_context(|| format!("failed to run `git`: install it, or set {VARIABLE}"))?
+            .status
+            .success(),
         "the commit of release {} is not in this checkout: run `git fetch --unshallow` in a shallow clone, \
          or set {VARIABLE} to a directory of prebuilt binaries",
         release.version
@@ -164,7 +167,7 @@ fn git() -> Command {
 
 fn remove_directory(path: &Path) -> Result<()> {
     if path.exists() {
-        fs::remove_dir_all(path).with_context(|| format!("cannot remove {}", path.display()))?;
+        fs::remove_dir_all(path).with_context(|| format!("failed to remove {}", path.display()))?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: many simulated worlds, built to run fast.
+//! `cargo xtask sim`: runs the simulation for many seeds, in an optimised build.
 
 use std::process::ExitCode;
 
@@ -7,24 +7,24 @@ use clap::Args;
 use crate::cargo::{cargo, succeed};
 use crate::steps::ended;
 
-/// Which seeds.
+/// The seeds to simulate.
 #[derive(Args)]
 pub struct Sim {
-    /// How many seeds.
+    /// The number of seeds.
     #[arg(long, default_value_t = 300)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Threads; as many as there are processors by default.
+    /// The number of threads. The default is one per processor.
     #[arg(long)]
     threads: Option<usize>,
-    /// Print the whole trace of every world.
+    /// Print the full trace of every seed.
     #[arg(long)]
     trace: bool,
 }
 
-/// Builds the simulation and runs it. Fails when a promise was broken.
+/// Builds the simulation and runs it. Fails if an invariant was violated.
 pub fn run(sim: &Sim) -> ExitCode {
     let mut command = cargo();
     command.args(["run", "--quiet", "--release", "--package", "sim", "--"]);

@@ -1,11 +1,11 @@
-//! Named steps that all run, each timed, with one summary at the end.
+//! Runs and times named steps, continues after a failure, and prints one summary at the end.
 
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Result;
 
-/// The exit code of a task. An error is printed on standard error.
+/// Converts a task's result to an exit code, and prints an error to standard error.
 pub fn ended(outcome: Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -16,15 +16,15 @@ pub fn ended(outcome: Result<()>) -> ExitCode {
     }
 }
 
-/// How a step ended that did not fail.
+/// How much a successful step checked.
 pub enum Coverage {
-    /// Everything the step stands for was checked.
+    /// The step checked everything.
     Whole,
-    /// Something outside this machine was missing; the words say what was not checked.
+    /// An external resource was unavailable; the text says what was not checked.
     Partly(String),
 }
 
-/// What has run so far.
+/// The results of the steps so far.
 #[derive(Default)]
 pub struct Steps {
     failed: Vec<&'static str>,
@@ -32,15 +32,15 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Runs one step under a heading and says how long it took. A failure does not stop the later ones.
+    /// Runs one step under a heading and prints its duration. A failure does not stop later steps.
     pub fn run(&mut self, name: &'static str, step: impl FnOnce() -> Result<Coverage>) {
         println!("\n== {name}");
         let start = Instant::now();
         let verdict = match step() {
             Ok(Coverage::Whole) => "ok",
-            Ok(Coverage::Partly(what)) => {
-                println!("NOT CHECKED: {what}");
-                self.unchecked.push(what);
+            Ok(Coverage::Partly(skipped)) => {
+                println!("NOT CHECKED: {skipped}");
+                self.unchecked.push(skipped);
                 "not checked"
             }
             Err(error) => {
@@ -60,8 +60,8 @@ impl Steps {
     /// Prints the summary, and returns whether no step failed.
     pub fn print_summary(self, task: &str) -> bool {
         println!();
-        for what in &self.unchecked {
-            println!("{task}: not checked: {what}");
+        for skipped in &self.unchecked {
+            println!("{task}: not checked: {skipped}");
         }
         if self.failed.is_empty() {
             println!("{task}: passed");

@@ -52,7 +52,7 @@ pub enum Tool {
     Source(&'static str, &'static SourceTree),
     /// The binaries of the earlier releases.
     Releases,
-    /// The rights of root, and what for.
+    /// Root privileges, and what they are needed for.
     Root(&'static str),
 }
 

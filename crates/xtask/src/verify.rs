@@ -9,7 +9,7 @@ use crate::steps::{Coverage, Steps, ended};
 use crate::tools::{self, catalog};
 use crate::{deny, deploy};
 
-/// Runs every check, also after one has failed; when `quick`, only those that need no build of the whole.
+/// Runs every check, even after one has failed. With `quick`, skips the checks that build the whole workspace.
 pub fn run(quick: bool) -> ExitCode {
     if let Err(error) = tools::install(catalog::LINTERS) {
         return ended(Err(error));
@@ -27,7 +27,7 @@ pub fn run_checks_without_build() -> bool {
     checks_without_build().print_summary("verify")
 }
 
-/// Runs the check of deploy/ alone.
+/// Runs only the check of deploy/.
 pub fn deploy() -> ExitCode {
     ended(tools::install(catalog::LINTERS).and_then(|_| deploy::check()))
 }
@@ -42,7 +42,7 @@ pub fn clippy(args: &[&str]) -> Result<Coverage> {
 fn checks_without_build() -> Steps {
     let mut steps = Steps::default();
     steps.run("format", || whole(&["fmt", "--all", "--check"]));
-    // A program that uses the client builds it without what the rest of the workspace switches on.
+    // A crate that depends on the client builds it without the features that the rest of the workspace enables.
     steps.run("client-alone", || whole(&["check", "--package", "client", "--locked"]));
     steps.run("dependencies", deny::rules);
     steps.run("advisories", deny::advisories);

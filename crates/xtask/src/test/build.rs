@@ -21,7 +21,7 @@ pub enum Lints {
     Skipped,
 }
 
-/// What cargo has built.
+/// The artifacts and warnings of a build.
 #[derive(Default)]
 pub struct BuildOutput {
     pub test_binaries: Vec<TestBinary>,
@@ -77,11 +77,11 @@ impl BuildOutput {
     pub fn copy_revolve(&self) -> Result<PathBuf> {
         let built = self.revolve.as_ref().context("cargo did not build `revolve`")?;
         let copy = test_env().join("revolve");
-        let draft = copy.with_extension(std::process::id().to_string());
+        let temporary = copy.with_extension(std::process::id().to_string());
         std::fs::create_dir_all(test_env())?;
-        std::fs::copy(built, &draft).with_context(|| format!("failed to copy `{}`", built.display()))?;
+        std::fs::copy(built, &temporary).with_context(|| format!("failed to copy `{}`", built.display()))?;
         // A rename, so that a server that still runs from the old file keeps it.
-        std::fs::rename(&draft, &copy)?;
+        std::fs::rename(&temporary, &copy)?;
         Ok(copy)
     }
 
@@ -93,7 +93,7 @@ impl BuildOutput {
             self.read_message(&line?);
         }
         let status = child.wait()?;
-        ensure!(status.success(), "`{}` ended with {status}", shown(&command));
+        ensure!(status.success(), "`{}` failed with {status}", shown(&command));
         Ok(())
     }
 
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_built_is_read_from_cargos_messages() {
+    fn artifacts_and_warnings_are_read_from_cargo_messages() {
         let mut built = BuildOutput::default();
         for line in [
             r#"{"reason":"compiler-artifact","target":{"kind":["lib"],"name":"cli"},"profile":{"test":false},"executable":null}"#,

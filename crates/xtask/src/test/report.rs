@@ -15,7 +15,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Report {
     suites: BTreeMap<&'static str, SuiteTotals>,
     durations: Vec<(Duration, String)>,
-    /// For each failed test or other step, what the summary says about it.
+    /// The summary entry of each failed test or other step.
     failures: Vec<String>,
     last_progress: Option<Instant>,
 }

@@ -1,4 +1,4 @@
-//! Debian's packages.
+//! Finds and installs Debian packages.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -48,7 +48,7 @@ pub fn install(packages: &[&str]) -> Result<()> {
     if packages.is_empty() {
         return Ok(());
     }
-    // One unreachable mirror fails the update although the others work, so the installation decides.
+    // One unreachable mirror fails the update even if the others work, so only a failed installation is an error.
     if let Err(error) = succeed(apt_get().arg("update")) {
         eprintln!("warning: {error:#}");
     }

@@ -75,7 +75,7 @@ pub const TINYPROXY: Tools = &[program("tinyproxy", "tinyproxy-bin")];
 /// A certified OpenID provider. Its version 9 needs Node.js 22.
 pub const OPENID_PROVIDER: Tools = &[Tool::Npm("REVOLVE_TEST_OPENID_MODULES", npm!("openid"))];
 
-// Clients that other people wrote
+// Third-party clients
 pub const CURL: Tools = &[program("curl", "curl")];
 pub const BROWSER: Tools = &[
     Tool::File("REVOLVE_TEST_CHROMIUM", DebianPackage { name: "chromium", file: "chromium" }),
@@ -143,7 +143,7 @@ pub const MCP: Tools = &[
 pub const PYTHON: Tools = &[program("python3", "python3")];
 pub const NODE: Tools = &[program("node", "nodejs"), program("npm", "npm")];
 pub const MAVEN: Tool = program("mvn", "maven");
-/// What builds, lints and tests the Python client.
+/// The tools that build, lint and test the Python client.
 pub const PYTHON_CLIENT_TOOLS: Tools = &[Tool::Python(
     "REVOLVE_TEST_CLIENT_PYTHON",
     &Venv { name: "client", requirements: include_str!("../../../../clients/python/requirements.txt") },
@@ -188,7 +188,7 @@ pub const PACKAGING: Tools = &[
     program("runc", "runc"),
     program("npm", "npm"),
 ];
-/// What runs containers on a network of their own.
+/// The tools that run containers on their own network.
 pub const CONTAINERS: Tools = &[
     program("debootstrap", "debootstrap"),
     IPROUTE[0],

@@ -23,7 +23,7 @@ impl CondaEnvironment {
         self.cache().is_ready()
     }
 
-    /// What would be installed, and where.
+    /// Describes the package and its installation directory.
     pub fn description(&self) -> String {
         format!("`{}` from conda-forge, in {}", self.package, self.cache().directory.display())
     }
@@ -47,7 +47,7 @@ impl CondaEnvironment {
     }
 }
 
-/// What the user has to do if environments cannot be installed.
+/// Returns instructions for the user if the installer is missing.
 pub fn missing_installer(variable: &str) -> Option<String> {
     on_path(INSTALLER).is_none().then(|| {
         format!(
