@@ -185,7 +185,7 @@ fn start(config: &Config) -> Result<Follower<FileInstaller>, CommandError> {
 fn warn_unnotified(credential: &str, fix: &str) {
     tracing::warn!(
         credential,
-        "the application is not notified of new values, and its old login may be retired {GRACE:?} after its files change; \
+        "the application is not told about new values, and its old login may be retired {GRACE:?} after its files change; \
          {fix}, or set a grace period if it rereads the files by itself"
     );
 }

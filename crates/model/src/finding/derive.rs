@@ -222,8 +222,8 @@ impl<'a> Search<'a> {
         let step = self.state.waits_for_person(job)?;
         let owner = self.owner_of(&row.credential)?;
         let (param, default_text, secret) = match step {
-            Step::Install => ("install", "create a new value", " --secret-file FILE"),
-            Step::Rollback => ("rollback", "check that the old value works, and disable the new one", ""),
+            Step::Install => ("install", "make a new value", " --secret-file FILE"),
+            Step::Rollback => ("rollback", "see the old value work, and end the new one", ""),
             Step::Prepare
             | Step::Probe
             | Step::Verify
@@ -232,7 +232,7 @@ impl<'a> Search<'a> {
             | Step::Sever
             | Step::ProveRefused
             | Step::Remove
-            | Step::Watch => ("retire", "disable the old value, and check that it is refused", ""),
+            | Step::Watch => ("retire", "end the old value, and see it refused", ""),
         };
         let params = &self.state.target_of_job(job)?.params;
         let (id, instruction) = (row.id, quoted(params.get(param).map_or(default_text, String::as_str)));

@@ -108,7 +108,7 @@ kinds! {
         "A breach in one environment reaches another.";
     BreakglassUsed = "breakglass-used", Notice, "people used break-glass",
         "A person has or had emergency access.";
-    TokenUnending = "token-unending", Warning, "tokens never expire",
+    TokenUnending = "token-unending", Warning, "tokens never end",
         "A leaked token would work forever.";
     PersonLeft = "person-left", Warning, "people have left",
         "Their access needs a review.";
