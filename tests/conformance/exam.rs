@@ -143,15 +143,15 @@ pub fn assert_covered(kind: &str, server: &str, found: &[Finding]) {
     let held = |check: &str| {
         let finding = found.iter().find(|finding| finding.check.contains(check)).unwrap();
         match &finding.verdict {
-            Verdict::Passed(said) if said.contains("not looked at") => "not seen",
+            Verdict::Passed(said) if said.contains("not checked") => "not seen",
             Verdict::Passed(_) => "yes",
             Verdict::Failed(_) | Verdict::Skipped(_) => "no",
         }
     };
     // The program of the guide makes the accounts that it is asked for.
-    assert!(kind == "exec" || held("missing is named") == "yes");
+    assert!(kind == "exec" || held("missing account") == "yes");
     let mut row = format!("| `{kind}` |");
-    for check in ["until it is ended", "sessions are cut", "temporary user"] {
+    for check in ["until it is retired", "sessions are closed", "temporary user"] {
         write!(row, " {} |", held(check)).unwrap();
     }
     write!(row, " {server} |").unwrap();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use harness::{DirectoryServer, Samba, Slapd};
 use model::{resource::credential::Strategy, time::Span};
-use provider_conformance::Outage;
+use provider_conformance::{BoxError, Outage};
 use provider_sdk::{
     InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings, Probe, Provider,
     Requirements, RetireRequest, target,
@@ -225,12 +225,12 @@ struct Replica(Mutex<Slapd>);
 
 #[async_trait(?Send)]
 impl Outage for Replica {
-    async fn begin(&self) -> Result<(), String> {
+    async fn begin(&self) -> Result<(), BoxError> {
         self.0.lock().await.stop().await;
         Ok(())
     }
 
-    async fn end(&self) -> Result<(), String> {
+    async fn end(&self) -> Result<(), BoxError> {
         self.0.lock().await.start_again().await;
         Ok(())
     }

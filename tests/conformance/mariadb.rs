@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use harness::{MySql, eventually, mysql::Client};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
-use provider_conformance::{Application, Session};
+use provider_conformance::{Application, BoxError, Session};
 use provider_sdk::{
     ClosedSessions, InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings,
     PreflightIssue, Probe, Provider, Requirements, RetireRequest, TemporaryUser, target,
@@ -36,7 +36,7 @@ struct Open(Client);
 
 #[async_trait]
 impl Application for App<'_> {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
         let client = self.0.open(&login.principal, login.password()).await?;
         Ok(Box::new(Open(client)))
     }
@@ -298,7 +298,7 @@ async fn sessions_are_cut_by_the_procedure_of_amazon_rds() {
     let provider = connect(&examined(&server, overlapping(), &application));
     let (strategy, old) = (overlapping(), login("app", "the old password"));
     let fault = provider.preflight(Requirements::rotation(&strategy)).await.unwrap_err();
-    assert!(fault.message.contains("may not cut the sessions of others"), "{fault}");
+    assert!(fault.message.contains("may not terminate other users' sessions"), "{fault}");
     server
         .run(
             "CREATE PROCEDURE mysql.rds_kill(IN thread BIGINT) SQL SECURITY DEFINER KILL CONNECTION thread; \

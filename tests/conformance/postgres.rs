@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use async_trait::async_trait;
 use harness::{PgBouncer, Postgres, port, postgres::connect};
 use model::resource::credential::Strategy;
-use provider_conformance::{Application, Outage, Session};
+use provider_conformance::{Application, BoxError, Outage, Session};
 use provider_sdk::{Login, NodeSettings};
 use tokio::sync::Mutex;
 use tokio_postgres::Client;
@@ -27,7 +27,7 @@ struct Open(Client);
 
 #[async_trait]
 impl Application for App {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
         let client = connect(self.0, &login.principal, login.password(), "postgres").await;
         let client = client.map_err(|error| error.to_string())?;
         // A pooler gives a session its server at the first query. Without one there is nothing to cut.
@@ -87,12 +87,12 @@ struct Standby(Mutex<Postgres>);
 
 #[async_trait(?Send)]
 impl Outage for Standby {
-    async fn begin(&self) -> Result<(), String> {
+    async fn begin(&self) -> Result<(), BoxError> {
         self.0.lock().await.stop().await;
         Ok(())
     }
 
-    async fn end(&self) -> Result<(), String> {
+    async fn end(&self) -> Result<(), BoxError> {
         self.0.lock().await.start_again().await;
         Ok(())
     }

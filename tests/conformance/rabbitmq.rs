@@ -13,7 +13,7 @@ use model::{
     time::Time,
     usage::{Action, Coverage, Right},
 };
-use provider_conformance::{Application, Session};
+use provider_conformance::{Application, BoxError, Session};
 use provider_sdk::{
     InstallRequest, IssueSeverity, Login, LoginActivity, NodeSettings, Probe, Provider, Requirements, target,
 };
@@ -189,7 +189,7 @@ struct Open(JoinHandle<()>);
 
 #[async_trait]
 impl Application for App {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
         let stream = TcpStream::connect(("127.0.0.1", self.0)).await.map_err(|error| error.to_string())?;
         let mut stream = log_in(stream, login).await?;
         // As every client does, it answers `close` with `close-ok`.

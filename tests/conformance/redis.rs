@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use harness::{Redis, redis::Connection};
 use model::{process::attempt::FailureClass, resource::credential::Strategy, time::Time};
-use provider_conformance::{Application, Session};
+use provider_conformance::{Application, BoxError, Session};
 use provider_sdk::{
     InstallRequest, IssueSeverity, Login, LoginActivity, Material, NodeSettings, PreflightIssue, Probe,
     Provider, Requirements, RetireRequest, target,
@@ -25,7 +25,7 @@ struct Open(Connection);
 
 #[async_trait]
 impl Application for App<'_> {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
         let connection = self.0.open(&login.principal, login.password()).await?;
         Ok(Box::new(Open(connection)))
     }
@@ -265,7 +265,7 @@ async fn redis_without_its_command_for_settings_is_rotated() {
         [IssueSeverity::Notice],
         "{found:?}"
     );
-    assert!(found[0].message.contains("after a restart"), "{found:?}");
+    assert!(found[0].message.contains("lost when it restarts"), "{found:?}");
     let new = login("the_new_password");
     provider.install(&InstallRequest::first(&new)).await.unwrap();
     provider.verify(&new).await.unwrap();

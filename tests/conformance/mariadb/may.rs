@@ -121,7 +121,7 @@ async fn nothing_else_is_allowed(server: &MySql) {
     let refusals: u64 = usage.refused.iter().map(|(_, count)| count).sum();
     assert_eq!(refusals > 0, !server.run("SELECT VERSION()").await.contains("MariaDB"), "{usage:?}");
     let said = provider.temporary_users().remove_user(name, "nightly").await.unwrap();
-    assert!(said.contains("nothing was found that it made"), "{said}");
+    assert!(said.contains("no objects defined by it were found"), "{said}");
     assert!(server.open(name, PASSWORD).await.is_err());
 }
 

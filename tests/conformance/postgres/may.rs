@@ -73,7 +73,7 @@ async fn tables_and_columns(shop: &Shop) {
     shop.install(&name, &less).await.unwrap();
     assert_eq!(shop.provider().inspector().granted_rights(&name).await.unwrap(), less.rights());
     let note = shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
-    assert!(note.contains("removed with what it made: large object"), "{note}");
+    assert!(note.contains("removed with its objects: large object"), "{note}");
     assert_eq!(shop.all_rights().await, before);
     shop.provider().temporary_users().remove_user(&name, TEMPLATE).await.unwrap();
 }
@@ -117,8 +117,8 @@ async fn refusals(shop: &Shop) {
     for (table, why) in [
         ("pg_catalog.pg_authid", "system catalogue"),
         ("information_schema.user_mapping_options", "system catalogue"),
-        ("shop.above", "reaches `pg_authid`"),
-        ("shop.copy", "reaches `pg_shadow`"),
+        ("shop.above", "exposes `pg_authid`"),
+        ("shop.copy", "exposes `pg_shadow`"),
         ("shop.file", "`pg_read_file`"),
         ("shop.a\0", "NUL"),
     ] {
@@ -169,7 +169,7 @@ async fn everybody(shop: &Shop) {
     {
         shop.run(&mend).await;
     }
-    assert!(!shop.install("revolve_bg_2_y", &may).await.unwrap().contains("everybody"));
+    assert!(!shop.install("revolve_bg_2_y", &may).await.unwrap().contains("through `PUBLIC`"));
     let (_, session) = shop.lease(&may).await;
     let denied =
         ["TABLE shop.staff", "SELECT shop.today()", "CREATE TEMP TABLE t ()", "CREATE TABLE public.t ()"];

@@ -45,7 +45,7 @@ async fn standbys_are_counted_and_lost_entries_are_noticed() {
     });
     there.await.batch_execute("TABLE shop.orders; TABLE shop.items").await.unwrap();
     eventually("the standby to be noticed", WITHIN, async || {
-        shop.provider().inspector().access_stats(&name).await.unwrap().gap.contains("name it in `standbys`")
+        shop.provider().inspector().access_stats(&name).await.unwrap().gap.contains("add it to `standbys`")
     })
     .await;
 
@@ -57,7 +57,7 @@ async fn standbys_are_counted_and_lost_entries_are_noticed() {
         "{usage:?}"
     );
     shop.standby.as_mut().unwrap().stop().await;
-    assert_partial(&shop, &name, "did not answer").await;
+    assert_partial(&shop, &name, "did not respond").await;
     let many: String = (1..120).map(|width| format!("SELECT {}1; ", "1, ".repeat(width))).collect();
     shop.run(&many).await;
     assert_partial(&shop, &name, "raise `pg_stat_statements.max`").await;

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use harness::{Redis, eventually, port, redis::Sentinel};
-use provider_conformance::Outage;
+use provider_conformance::{BoxError, Outage};
 use provider_sdk::{InstallRequest, IssueSeverity, Probe, Requirements, RetireRequest};
 use tokio::{runtime::Handle, sync::Mutex, task::block_in_place};
 
@@ -21,12 +21,12 @@ struct Away<'a> {
 
 #[async_trait(?Send)]
 impl Outage for Away<'_> {
-    async fn begin(&self) -> Result<(), String> {
+    async fn begin(&self) -> Result<(), BoxError> {
         block_in_place(|| Handle::current().block_on(self.kill()));
         Ok(())
     }
 
-    async fn end(&self) -> Result<(), String> {
+    async fn end(&self) -> Result<(), BoxError> {
         block_in_place(|| Handle::current().block_on(self.bring_back()));
         Ok(())
     }
@@ -166,7 +166,7 @@ async fn the_login_by_which_a_replica_follows_is_not_rotated() {
     replica.run("CONFIG SET masteruser app").await;
     let found = provider.check(Requirements::rotation(&overlapping())).await.unwrap();
     let shared = found.iter().find(|one| one.severity == IssueSeverity::Missing).unwrap();
-    assert!(shared.message.contains(&format!("127.0.0.1:{} copies", replica.port())), "{found:?}");
+    assert!(shared.message.contains(&format!("127.0.0.1:{} replicates from", replica.port())), "{found:?}");
 }
 
 #[tokio::test]

@@ -113,8 +113,8 @@ async fn what_is_missing_is_named_with_the_line_that_adds_it() {
             FailureClass::RejectedByTarget,
             r#"lacks `path "secret/data/prod/a" { capabilities = ["create", "update"] }`"#,
         ),
-        (opened(&ended, "secret"), FailureClass::WrongCredential, "the token has ended or was revoked"),
-        (opened(ROOT_TOKEN, "old"), FailureClass::RejectedByTarget, "`old` is no KV engine in version 2"),
+        (opened(&ended, "secret"), FailureClass::WrongCredential, "the token has expired or was revoked"),
+        (opened(ROOT_TOKEN, "old"), FailureClass::RejectedByTarget, "`old` is not a KV version 2 engine"),
         (opened(ROOT_TOKEN, "none"), FailureClass::RejectedByTarget, "there is no engine at `none`"),
         (vault.opened(&[]), FailureClass::WrongCredential, "has no `token`"),
     ];

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use harness::{MySql, eventually};
-use provider_conformance::Outage;
+use provider_conformance::{BoxError, Outage};
 
 use crate::mariadb::{App, SETUP, WITHIN, connect, examined, may, overlapping};
 
@@ -11,7 +11,7 @@ struct Away<'a>(&'a MySql);
 
 #[async_trait(?Send)]
 impl Outage for Away<'_> {
-    async fn begin(&self) -> Result<(), String> {
+    async fn begin(&self) -> Result<(), BoxError> {
         // MariaDB does not change accounts and its replication position atomically: killed between the two, it stops following.
         // Replication starts again with the server.
         if self.0.run("SELECT @@read_only").await == "1" {
@@ -21,7 +21,7 @@ impl Outage for Away<'_> {
         Ok(())
     }
 
-    async fn end(&self) -> Result<(), String> {
+    async fn end(&self) -> Result<(), BoxError> {
         self.0.start_again().await;
         Ok(())
     }

@@ -183,7 +183,7 @@ async fn a_secret_is_known_by_its_arn_too() {
     let missing = arn.replace("orders-db", "another");
     let fault = store.stage(&missing, &stage.bundle(1)).await.unwrap_err();
     assert!(
-        fault.class == FailureClass::RejectedByTarget && fault.message.contains("no secret of this ARN"),
+        fault.class == FailureClass::RejectedByTarget && fault.message.contains("no secret has this ARN"),
         "{fault}"
     );
 }

@@ -174,7 +174,7 @@ async fn an_invitation_works_once_for_a_while_and_with_the_right_root_key() {
     fs::rename(machines.path(stranger, "other/root.key"), machines.root_key(stranger)).unwrap();
     // It does not get so far as to ask: the token names the authority that follows from the right root key.
     let told = refused(&machines.ask(stranger, &token, &[]), 5);
-    assert!(told.contains("the root key is not that of the cluster"), "{told}");
+    assert!(told.contains("the root key does not belong to the cluster"), "{told}");
     assert!(!told.contains(&token), "a secret is in {told}");
 
     fs::remove_file(machines.root_key(stranger)).unwrap();
@@ -235,7 +235,7 @@ async fn a_learner_is_promoted_and_a_node_without_a_number_joins_by_itself() {
     machines.run(alone);
     eventually("it is told why it is not let in", WITHIN, async || {
         let said = machines.said(alone);
-        if said.contains("with a join token alone") { Ok(()) } else { Err(said) }
+        if said.contains("requires a join token") { Ok(()) } else { Err(said) }
     })
     .await;
     machines.admit_by_root_key(1).await;

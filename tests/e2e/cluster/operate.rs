@@ -76,12 +76,12 @@ async fn the_lead_is_handed_over_when_asked_and_before_a_node_stops() {
     assert_eq!(stranger.status.code(), Some(5), "{}", String::from_utf8_lossy(&stranger.stderr));
     let present = cluster.cli(["cluster", "rejoin", &name, "--reason", "no", "--yes"]);
     let told = String::from_utf8_lossy(&present.stderr).into_owned();
-    assert!(present.status.code() == Some(5) && told.contains("takes part already"), "{told}");
+    assert!(present.status.code() == Some(5) && told.contains("is already admitted"), "{told}");
 
     let (status, said) = cluster.stop_node(new, WITHIN).await;
     assert!(status.success(), "{said}");
-    assert!(said.contains("handing the lead over before this node stops"), "{said}");
-    assert!(!said.contains("the lead was not taken over in time"), "{said}");
+    assert!(said.contains("transferring leadership before this node stops"), "{said}");
+    assert!(!said.contains("the leadership transfer timed out"), "{said}");
     assert_ne!(cluster.leader().await, new);
 
     let change = (name.replace("node-", "node/node-"), "transfer-leader: maintenance of the rack".to_owned());

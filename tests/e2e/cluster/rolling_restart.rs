@@ -38,8 +38,8 @@ async fn a_rolling_restart_misses_nothing_doubles_nothing_and_loses_no_write() {
         let led = stage.cluster.leader().await == id;
         let (status, said) = stage.cluster.stop_node_with(id, signal, STOPS_WITHIN).await;
         assert!(status.success(), "node-{id} after {signal}: {said}");
-        assert!(!said.contains("the lead was not taken over in time"), "{said}");
-        assert!(!led || said.contains("handing the lead over before this node stops"), "{signal}: {said}");
+        assert!(!said.contains("the leadership transfer timed out"), "{said}");
+        assert!(!led || said.contains("transferring leadership before this node stops"), "{signal}: {said}");
         stage.cluster.start_node(id);
         ready(&stage.cluster, id).await;
         rotated(&stage, &names).await;

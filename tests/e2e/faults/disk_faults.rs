@@ -45,7 +45,7 @@ async fn a_node_whose_disk_fails_ends_and_nothing_acknowledged_is_lost() {
         assert_eq!(status.code(), Some(6), "{what}");
         let last = last_words(&said);
         for word in
-            ["stopped to protect what is stored", "node-", "Input/output error", "start this node again"]
+            ["stopped to protect the stored data", "node-", "Input/output error", "start this node again"]
         {
             assert!(last.contains(word), "{what}: `{word}` is not in: {last}");
         }
@@ -159,7 +159,7 @@ async fn a_snapshot_that_finds_no_room_is_taken_when_there_is_some() {
     let log = play.cluster.folder().join(format!("node-{victim}.stderr"));
     eventually("a snapshot that finds no room", WITHIN, async || {
         let said = std::fs::read_to_string(&log).unwrap_or_default();
-        if said.contains("a snapshot finds no room") { Ok(()) } else { Err("it does not say so") }
+        if said.contains("no disk space to receive a snapshot") { Ok(()) } else { Err("it does not say so") }
     })
     .await;
     assert_eq!(play.cluster.reap(), Vec::<u64>::new(), "it waits");

@@ -167,7 +167,7 @@ async fn the_upstream_gets_what_was_judged(upstream: &Upstream, app: &Curl) {
     for path in ["/orders/..%2fadmin", "/orders/..;/admin", "/%2561dmin"] {
         app.refused(path, 400, "the path").await;
     }
-    app.header("X-HTTP-Method-Override: DELETE").refused("/orders", 400, "second method").await;
+    app.header("X-HTTP-Method-Override: DELETE").refused("/orders", 400, "method overrides").await;
     app.with(&["-X", "TRACE"]).refused("/orders", 400, "TRACE").await;
     app.with(&["--request-target", "http://localhost/orders"]).refused("/", 400, "proxy").await;
     app.header("Host: rebound.example").refused("/orders", 403, "callers.hosts").await;
@@ -252,7 +252,7 @@ async fn an_agent_with_its_own_proof_is_let_in_judged_limited_and_cut() {
 
     gate.write("client.pem", &certificate);
     let private = Curl::new(format!("https://{}", gate.address("private"))).with(&["--cacert", &authority]);
-    private.refused("/orders", 401, "no proof").await;
+    private.refused("/orders", 401, "no token or client certificate").await;
     let service = private.with(&["--cert", &gate.folder().join("client.pem").display().to_string()]);
     assert!(service.ok("/orders").await.starts_with("hello app_"));
 

@@ -56,13 +56,13 @@ async fn the_gate_goes_on_for_a_minute_without_its_cluster_and_catches_up_afterw
     }
     let cut_after = cut_after.expect("the strict listener has cut its session");
     assert!((5..20).contains(&cut_after.as_secs()), "{cut_after:?}");
-    let why = "the gate has not heard its cluster for 10s (`maxStale` of listener `strict`)";
+    let why = "the gate has had no contact with its cluster for 10s (`maxStale` of listener `strict`)";
     assert!(said(&scene.connect_agent(strict, "late").await.unwrap_err()).contains(why));
     gate.logged(&format!("a session is cut: {why}")).await;
-    gate.logged("the cluster is not reached").await;
+    gate.logged("the cluster is unreachable").await;
 
     network.pass();
-    gate.logged("the cluster is reached again").await;
+    gate.logged("the cluster is reachable again").await;
     let user = current_user(&old).await;
     scene.rotate().await;
     assert_ne!(current_user(&old).await, user, "the connection from before has moved");

@@ -199,7 +199,7 @@ async fn a_gate_reads_its_files_again_and_stops_serving_when_the_cluster_shuts_i
     scene.run("token revoke gate-1 --reason drill --yes");
     closed(&open).await;
     let refused = connect(gate.address("orders"), "orders", OLD_PASSWORD, "postgres").await.unwrap_err();
-    assert!(said(&refused).contains("does not take this gate any more"), "{}", said(&refused));
+    assert!(said(&refused).contains("no longer accepts this gate"), "{}", said(&refused));
     let mut other = scene.unstarted_gate(ORDERS);
     other.spawn();
     assert_eq!(other.wait().await.code(), Some(4), "{}", other.log());

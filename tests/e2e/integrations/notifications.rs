@@ -31,7 +31,11 @@ async fn an_approver_gets_a_mail_with_the_next_command_although_the_leader_is_ki
     assert!(posted.contains("orders are stuck Bcc: eve@example.com &lt;!channel&gt;"), "{posted}");
     eventually("the status to say that mail does not arrive", WITHIN, async || {
         let status = text(&cluster, &["status"]);
-        if status.contains("notification `mail` do not arrive: ") { Ok(()) } else { Err(status) }
+        if status.contains("notification `mail` fails to deliver its messages: ") {
+            Ok(())
+        } else {
+            Err(status)
+        }
     })
     .await;
 

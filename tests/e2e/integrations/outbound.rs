@@ -33,7 +33,7 @@ async fn the_guard_holds_behind_a_proxy() {
     for by_name in [false, true] {
         for url in [url.clone(), url.replace("localhost", "127.0.0.1")] {
             let why = refusal(&[], by_name, &url).await;
-            assert!(why.contains("is no public address"), "{why}");
+            assert!(why.contains("is not a public address"), "{why}");
         }
     }
     assert_eq!(proxy.asked(), [""; 0]);

@@ -103,12 +103,12 @@ async fn jobs_that_begin_together_all_get_in_and_wait_for_an_issuer_that_is_down
     }
     let reads = web.site.site().asked.iter().filter(|path| path.ends_with("/keys")).count();
     assert!(reads <= 2, "the keys were read {reads} times");
-    assert_says(&exchange(cluster, &proof).await, 400, "`report` and of `twin`");
+    assert_says(&exchange(cluster, &proof).await, 400, "matches both `report` and `twin`");
 
     web.site.site().is_down = true;
     let next = Signer::ec("two");
     let waiting = exchange(cluster, &next.sign(&claims)).await;
-    assert_says(&waiting, 503, "its issuer answers with status 503");
+    assert_says(&waiting, 503, "its issuer responded with status 503");
     assert_eq!(waiting.retry_after, Some(1));
     assert_says(&post(&http, "http", cluster, &form).await.unwrap(), 200, "access_token");
 
@@ -152,7 +152,7 @@ async fn explain_says_why_a_token_is_refused_and_never_repeats_it() {
         (json!({ "nbf": get_current_timestamp() + 3_600 }), "check the clocks"),
         (json!({ "aud": "sts.amazonaws.com" }), "the nearest, `report`, differs in `aud`"),
         (json!({ "aud": "sts.amazonaws.com" }), "report aud NO revolve sts.amazonaws.com"),
-        (json!({ "iss": format!("{here}/") }), "no identity has its issuer"),
+        (json!({ "iss": format!("{here}/") }), "no identity matches its issuer"),
         (json!({ "event_name": "pull_request_target" }), "report event_name NO schedule pull_request_target"),
         (json!({ "ref": null }), "report ref NO refs/heads/main (missing)"),
         (json!({ "ref": "\u{1b}[2J" }), r"report ref NO refs/heads/main \u{1b}[2J"),
@@ -165,7 +165,7 @@ async fn explain_says_why_a_token_is_refused_and_never_repeats_it() {
 
     let proof = sign(json!({}));
     for (argument, code, said) in
-        [(&*proof, 0, "warning: a token in an argument"), (&proof[9..], 64, "neither a JWT")]
+        [(&*proof, 0, "warning: a token passed as an argument"), (&proof[9..], 64, "neither a JWT")]
     {
         let output = cluster.cli(["identity", "explain", argument]);
         let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

@@ -75,7 +75,7 @@ async fn two_of_three_open_an_envelope_without_any_node_and_the_cluster_tells_an
     assert!(login.works(&stage.postgres).await, "the repair may go on");
     end_opened(&stage, &approver).await;
     assert!(!login.works(&stage.postgres).await && !stage.postgres.roles().await.contains(&login.username));
-    assert!(refused(&safe.offline(open)).contains("the target refuses the login of bg-1"));
+    assert!(refused(&safe.offline(open)).contains("the target refused the login of bg-1"));
     let review = client::v1::ReviewGrantRequest { id: "bg-1".into(), note: "as told".into() };
     approver.review_grant(review).await.unwrap();
 
@@ -116,7 +116,7 @@ async fn an_envelope_opened_at_a_standby_leaves_no_mark_and_is_found_by_its_sess
 
     let open = "open paper --holder ann=ann.key --holder bob=bob -ojson";
     let opened = safe.offline(&format!("{open} --param port={}", standby.port()));
-    assert!(String::from_utf8_lossy(&opened.stderr).contains("has left no mark"), "{opened:?}");
+    assert!(String::from_utf8_lossy(&opened.stderr).contains("was not recorded at the target"), "{opened:?}");
     assert!(standby.logged("_envelope_opened") > 0);
     let login = login_of(&opened);
     let session = stage.postgres.client(&login.username, &login.password, "postgres").await.unwrap();

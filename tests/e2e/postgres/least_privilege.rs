@@ -309,7 +309,10 @@ async fn a_workload_with_a_certificate_of_another_authority_needs_no_secret_eith
     assert!(said.starts_with("revolve_"), "{said}");
     let other = run(issue("spiffe://corp/another", "other"));
     let error = String::from_utf8_lossy(&other.stderr).into_owned();
-    assert!(!other.status.success() && error.contains("no identity has the certificate"), "{error}");
+    assert!(
+        !other.status.success() && error.contains("no identity matches the client certificate"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

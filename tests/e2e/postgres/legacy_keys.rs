@@ -39,7 +39,10 @@ async fn a_legacy_key_is_watched_at_the_server_and_pages_its_owner_after_its_exi
 
     admin.batch_execute("GRANT DELETE ON invoices TO app").await.unwrap();
     let found = findings(&stage).await;
-    assert!(found[0].text.ends_with("more than its privileges: DELETE on public.invoices"), "{found:?}");
+    assert!(
+        found[0].text.ends_with("exceeds its declared privileges: DELETE on public.invoices"),
+        "{found:?}"
+    );
     admin.batch_execute("REVOKE DELETE ON invoices FROM app").await.unwrap();
     assert_eq!(kinds(&stage).await, ["privilege-grown"]);
 
@@ -71,7 +74,7 @@ async fn a_control_that_the_target_does_not_show_is_never_taken_for_seen() {
     let vendor = v1::Target { name: "vendor".into(), provider: "manual".into(), ..Default::default() };
     stage.apply(vec![vendor.into()]).await;
     let refusal = declare(&stage, "vendor", &with("networks: [127.0.0.0/8]")).unwrap_err();
-    assert!(refusal.contains("a `manual` target shows no sessions"), "{refusal}");
+    assert!(refusal.contains("a `manual` target reports no sessions"), "{refusal}");
 
     let said = declare(&stage, TARGET, &with("unverified: a firewall")).unwrap();
     assert!(said.contains("Revolve sees none of its controls"), "{said}");

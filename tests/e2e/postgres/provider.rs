@@ -294,7 +294,7 @@ async fn an_open_transaction_does_not_hold_the_end_of_a_login_off() {
     thief.batch_execute(&format!("BEGIN; ALTER ROLE {name} PASSWORD '{password}'")).await.unwrap();
     let ending = Rotation { retiring: vec![stolen], ..run };
     let told = note(&stage.perform(Step::Retire, &ending).await).to_owned();
-    assert!(told.contains("1 sessions that kept it locked were cut"), "{told}");
+    assert!(told.contains("1 sessions that kept it locked were terminated"), "{told}");
     assert!(!alive(&thief).await);
     note(&stage.perform(Step::ProveRefused, &ending).await);
 }
@@ -426,7 +426,7 @@ async fn roles_that_give_too_much_away_are_not_lent() {
             valid_until: Time(4_000_000_000_000),
         };
         let outcome = stage.grant(Step::Install, &grant).await;
-        assert!(format!("{outcome:?}").contains("does not hand it out"), "{outcome:?}");
+        assert!(format!("{outcome:?}").contains("is not allowed for break-glass"), "{outcome:?}");
     }
     let mut target = stage.target.clone();
     target.break_glass_roles = vec!["revolve".into()];

@@ -101,7 +101,7 @@ async fn an_error_that_retrying_cannot_fix_ends_exec_before_the_program_starts()
         ("--consumer orders -- echo", false, 64, "the token does not belong to a consumer"),
         ("--consumer unknown -- echo", true, 5, "the token does not belong to consumer `unknown`"),
         ("--consumer orders --check ./missing -- echo", true, 64, "is not an executable program"),
-        ("--consumer orders -- ./missing", true, 64, "`./missing` cannot be started"),
+        ("--consumer orders -- ./missing", true, 64, "failed to start `./missing`"),
     ] {
         let mut command = exec_command(&arguments.split(' ').collect::<Vec<_>>());
         if is_consumer {

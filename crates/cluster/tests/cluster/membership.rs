@@ -123,7 +123,7 @@ async fn a_first_node_that_cannot_keep_its_members_forms_no_cluster_and_goes_on_
     let refused = async |nodes: &mut Nodes| {
         nodes.start(first).await;
         let reason = tokio::time::timeout(PATIENCE, nodes.node(first).fatal()).await.expect("it ends");
-        assert!(reason.contains(&format!("make the folder `{}`", own.display())), "{reason}");
+        assert!(reason.contains(&format!("create the directory `{}`", own.display())), "{reason}");
         nodes.stop(first).await;
     };
     refused(&mut nodes).await;
@@ -166,7 +166,7 @@ async fn what_would_stop_the_cluster_is_refused() {
     let refused = by.may_remove(others[1]).await.unwrap_err().to_string();
     assert!(refused.contains("without"), "{refused}");
     let refused = by.promote(NodeId(9)).await.unwrap_err().to_string();
-    assert!(refused.contains("is no member yet"), "{refused}");
+    assert!(refused.contains("is not a member yet"), "{refused}");
     // First the unreachable one can be removed, then the other one.
     remove(&by, others[0]).await.unwrap();
     remove(&by, others[1]).await.unwrap();

@@ -185,7 +185,7 @@ async fn a_node_that_may_not_repair_itself_waits_to_be_told() {
     votes(&nodes, node).await;
     has_everything(&nodes, node).await;
     let again = nodes.any().permit_rejoin(node).await;
-    assert_eq!(again, Err(NodeOperationError::Refused(format!("`{node}` takes part already"))));
+    assert_eq!(again, Err(NodeOperationError::Refused(format!("`{node}` is already admitted"))));
 
     // With a damaged log it does not start, and nothing is changed.
     nodes.stop(node).await;

@@ -123,7 +123,7 @@ async fn the_lead_is_handed_over_on_request() {
     until(nodes.node(old), |progress| progress.leader == Some(new)).await;
     commit(nodes.node(old), "after").await;
     let stranger = nodes.node(third).transfer_leadership(NodeId(9)).await;
-    assert_eq!(stranger, Err(NodeOperationError::Refused("`node-9` is no voter".into())));
+    assert_eq!(stranger, Err(NodeOperationError::Refused("`node-9` is not a voter".into())));
     nodes.node(new).step_down().await;
     assert!(!nodes.node(new).status().is_leader);
     assert_ne!(nodes.leader().await, new, "before it stops");

@@ -122,7 +122,7 @@ fn outbound_settings_that_cannot_work_are_refused_without_showing_a_password() {
         (format!("{proxy}\nno_proxy = [\"vault:8200\"]"), "`vault:8200` is not a domain"),
         (format!("{proxy}\nproxy_user = \"ann\""), "give both"),
         (format!("{proxy}\nproxy_user = \"ann\"\nproxy_password_file = \"gone\""), "/gone`: No such file"),
-        ("ca_file = \"/dev/null\"".to_owned(), "no certificate in it"),
+        ("ca_file = \"/dev/null\"".to_owned(), "it contains no certificate"),
     ] {
         let loaded = load(&format!("{GOOD}\n[outbound]\n{lines}"));
         let error = loaded.and_then(|config| config.outbound()).unwrap_err().to_string();

@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use provider_conformance::{Application, Session};
+use provider_conformance::{Application, BoxError, Session};
 use provider_sdk::Login;
 use serde_json::{Value, json};
 use tokio::{
@@ -98,10 +98,10 @@ pub struct Open {
 
 #[async_trait]
 impl Application for Service {
-    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, String> {
+    async fn open(&self, login: &Login) -> Result<Box<dyn Session>, BoxError> {
         let mut state = self.state.lock().unwrap();
         if state.users.get(&login.principal).and_then(Option::as_deref) != Some(login.password()) {
-            return Err(format!("`{}` is refused", login.principal));
+            return Err(format!("`{}` is refused", login.principal).into());
         }
         let id = state.next_id();
         state.sessions.insert(id, login.principal.clone());

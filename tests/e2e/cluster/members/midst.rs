@@ -107,7 +107,7 @@ async fn caught(machines: &mut Machines, learner: u64, voters: &[u64], away: Awa
     let name = format!("node-{learner}");
     let promote = ["cluster", "promote", &name, "--reason", "it has proven itself", "--yes"];
     let told = refused(&machines.cli(&promote), 5);
-    assert!(told.contains("does not answer"), "{told}");
+    assert!(told.contains("does not respond"), "{told}");
 
     loop {
         let leader = missed(machines, learner, voters).await;

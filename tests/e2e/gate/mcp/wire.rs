@@ -44,8 +44,8 @@ async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
         (r#""id":1,"method":"tools/call","params":{"name":"refund","Name":"wipe"}"#, "only in case"),
         (wipe, "a request has no `id`"),
         (&format!(r#""id":null,{wipe}"#), " 400 "),
-        (r#""id":7,"result":{}"#, "has not asked"),
-        (r#""id":1,"method":"tools/call","params":{"name":"query"}"#, "a text of SQL"),
+        (r#""id":7,"result":{}"#, "matches no open request"),
+        (r#""id":1,"method":"tools/call","params":{"name":"query"}"#, "a string of SQL"),
         (
             r#""id":1,"method":"tools/call","params":{"name":"blab","arguments":{"sql":"CALL a()"}}"#,
             "cannot tell",
@@ -64,7 +64,12 @@ async fn nothing_passes_unjudged_and_a_session_is_only_its_callers() {
         let answer = caller.post(&format!(r#"{{"jsonrpc":"2.0",{fields}}}"#)).await;
         assert!(answer.contains(expected), "{fields}\n{answer}");
     }
-    assert!(caller.post(&format!(r#"[{{"jsonrpc":"2.0","id":1,{wipe}}}]"#)).await.contains("no batches"));
+    assert!(
+        caller
+            .post(&format!(r#"[{{"jsonrpc":"2.0","id":1,{wipe}}}]"#))
+            .await
+            .contains("batches are not supported")
+    );
     assert!(caller.post(&" ".repeat((4 << 20) + 1)).await.contains(" 413 "));
     let much = json!({"name": "query", "arguments": {"sql": "SELECT repeat('secret', 500)"}});
     let answer = caller.request("tools/call", &much).await;

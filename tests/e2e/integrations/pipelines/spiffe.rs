@@ -34,7 +34,7 @@ async fn a_jwt_svid_needs_no_issuer_and_ends_with_its_key() {
     for (proof, said) in [
         (svid(&signer, "spiffe://corp/billing", "revolve"), "spiffe://corp/billing"),
         (svid(&signer, "spiffe://other/reports", "revolve"), "spiffe://other/reports"),
-        (svid(&signer, WORKLOAD, "database"), "its audience has to be `revolve`"),
+        (svid(&signer, WORKLOAD, "database"), "its audience must be `revolve`"),
         (svid(&Signer::ec("one"), WORKLOAD, "revolve"), "its signature"),
     ] {
         assert_says(&exchange(&cluster, &proof).await, 400, said);

@@ -78,7 +78,7 @@ async fn a_standby_that_nobody_declared_is_named_and_its_sessions_are_cut_where_
     let ending = Rotation { retiring: vec![held.clone()], ..stage.single() };
 
     let told = stage.perform(Step::Sever, &ending).await.to_string();
-    assert!(told.contains("sessions there are not cut: 127.0.0.2"), "{told}");
+    assert!(told.contains("sessions there are not terminated: 127.0.0.2"), "{told}");
     assert!(alive(&session).await);
     let places = stage.provider().places().await.unwrap();
     let named: Vec<_> = places.iter().map(|place| (place.name.as_str(), place.hindrance.is_some())).collect();
@@ -96,7 +96,7 @@ async fn a_standby_that_nobody_declared_is_named_and_its_sessions_are_cut_where_
     stage.target.params.remove("ca_file");
     stage.declare("standbys", "127.0.0.2");
     let told = stage.perform(Step::Sever, &ending).await.to_string();
-    assert!(told.contains("1 session cut") && !told.contains("not cut"), "{told}");
+    assert!(told.contains("1 session cut") && !told.contains("not terminated"), "{told}");
     assert!(!alive(&session).await);
 }
 
@@ -149,7 +149,7 @@ async fn what_would_go_wrong_later_is_found_before_anything_changes() {
     let _standby = stage.postgres.follow_as(&held.login.principal, held.login.password()).await;
     let found = check().await;
     assert!(
-        matches!(&found[..], [(IssueSeverity::Refused, what), ..] if what.contains("cut it off")),
+        matches!(&found[..], [(IssueSeverity::Refused, what), ..] if what.contains("lock it out")),
         "{found:?}"
     );
     let candidate = OpenedVersion { number: 2, ..held.clone() };

@@ -50,7 +50,7 @@ async fn lend(stage: &Stage, version: i32) {
         note(&stage.grant(step, &grant).await);
     }
     let told = note(&stage.grant(Step::Remove, &grant).await).to_owned();
-    assert!(told.contains("`orders` owns what it made: table public.made"), "{told}");
+    assert!(told.contains("`orders` now owns its objects: table public.made"), "{told}");
 }
 
 mod suite_topologies {

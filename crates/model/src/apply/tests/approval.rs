@@ -30,7 +30,7 @@ fn an_approved_call_passes_once_and_is_then_asked_for_anew() {
     assert_eq!(finding.next, format!("revolve approval approve {id}"));
     assert_eq!(
         finding.text,
-        "`orders` asks to make one call at `tools` for task `nightly`: tools/call refund"
+        "`orders` requests approval for one call at `tools` for task `nightly`: tools/call refund"
     );
 
     machine.ok_by("ann", ApproveCall { id });

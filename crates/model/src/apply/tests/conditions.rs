@@ -88,7 +88,7 @@ fn a_grant_that_waits_is_told_with_the_next_command_until_somebody_decides() {
     machine.ok(request());
     let [found] = &of(&machine, Kind::GrantWaiting)[..] else { panic!("one") };
     assert_eq!((found.key().as_str(), found.since), ("grant-waiting grant/bg-1", START));
-    assert_eq!(found.text, "alice asks for the role `reader` at `db` for 45m: orders are stuck (INC-7)");
+    assert_eq!(found.text, "alice requests the role `reader` at `db` for 45m: orders are stuck (INC-7)");
     assert_eq!(
         (found.next.as_str(), &found.owners[..]),
         ("revolve breakglass approve bg-1", &["payments".to_owned()][..])

@@ -152,7 +152,7 @@ fn rights_beyond_the_privileges_are_found_while_the_target_shows_them() {
     see(&mut machine, &[], &["read", "write"]);
     assert_eq!(
         texts(&machine, Kind::ControlBreached),
-        ["legacy key `erp` has more than its privileges: write"]
+        ["legacy key `erp` exceeds its declared privileges: write"]
     );
     see(&mut machine, &[], &["read"]);
     assert_eq!(texts(&machine, Kind::ControlBreached), NONE);

@@ -176,7 +176,7 @@ fn unused_rights_are_found_after_ten_tasks_and_thirty_days() {
     machine.wait(Span::days(30));
     assert_eq!(
         texts(&machine, Kind::RightsUnused),
-        ["`report` has rights by template `read-db` that it does not use, by 10 measured tasks: read s.b"]
+        ["`report` has rights from template `read-db` that it did not use in 10 measured tasks: read s.b"]
     );
     run(&mut machine, whole(&["s.a"], &[("s.a", 1)]));
     assert_eq!(texts(&machine, Kind::RightsUnused), [""; 0]);

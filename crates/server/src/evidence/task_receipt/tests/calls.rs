@@ -18,7 +18,11 @@ async fn only_gates_can_commit_segments_and_only_with_a_valid_signature() {
     for (token, request, problem) in [
         ("admin", good.clone(), "gate.run"),
         ("plain", good.clone(), "is no gate"),
-        ("gate", v1::CommitSegmentRequest { hash: "ab".repeat(32), ..good.clone() }, "has not signed"),
+        (
+            "gate",
+            v1::CommitSegmentRequest { hash: "ab".repeat(32), ..good.clone() },
+            "not made with the chain's key",
+        ),
         ("gate", segment(&node, 2, Vec::new()), "leaves a gap"),
     ] {
         let refused = service(&node).commit_segment(node.request(token, request)).await.unwrap_err();
