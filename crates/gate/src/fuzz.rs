@@ -4,6 +4,6 @@ pub use crate::{
     http::fuzz::http_request,
     mcp::fuzz::mcp_message,
     postgres::fuzz::{postgres_relay, postgres_startup},
-    record::fuzz::segment,
-    sql::fuzz::sql,
 };
+#[cfg(feature = "fuzz")]
+pub use crate::{record::fuzz::segment, sql::fuzz::sql};

@@ -7,17 +7,13 @@ pub mod config;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod http;
-pub mod judge;
 pub mod mcp;
 mod monitoring;
 pub mod postgres;
-pub mod record;
-mod refusal;
-mod request;
 mod run;
-pub mod session;
-pub mod sql;
 
-pub use refusal::{Cause, Refusal};
-pub use request::{Caller, Database, Request, SqlDepth, Statement};
+pub use gate_policy::{Caller, Cause, Database, Refusal, Request, SqlDepth, Statement, judge};
+pub use gate_records as record;
+pub use gate_session as session;
+pub use gate_sql as sql;
 pub use run::{Gate, GateError};

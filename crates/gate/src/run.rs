@@ -20,7 +20,7 @@ use crate::{
     monitoring::Monitor,
     postgres::{self, LoginVerifier},
     record::Recorder,
-    session::{self, Entrance, Link, Proof, Shared, VerifyLogin},
+    session::{self, ConnectError, Entrance, Link, Proof, Shared, VerifyLogin},
 };
 
 /// How long open transactions may take to finish during shutdown.
@@ -72,6 +72,15 @@ pub enum GateError {
     Broken(String),
 }
 
+impl From<ConnectError> for GateError {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Options(error) => config_error(error),
+            ConnectError::Client(error) => Self::Cluster(error),
+        }
+    }
+}
+
 impl Gate {
     /// Binds the listeners. `options` returns the settings for connecting to the cluster. It is called again when the
     /// cluster rejects the token or the certificate, since they may have been replaced.
@@ -102,12 +111,7 @@ impl Gate {
             );
             sockets.monitoring = Some(socket);
         }
-        Self::new(
-            Config { listeners, ..config },
-            Link::new(move || options().map_err(config_error))?,
-            true,
-            sockets,
-        )
+        Self::new(Config { listeners, ..config }, Link::new(options)?, true, sockets)
     }
 
     /// Creates a gate that serves one caller of one MCP listener on standard input. It lives only as long as that
@@ -122,7 +126,7 @@ impl Gate {
             return Err(GateError::Config(format!("no listener with `mcp` is named `{listener}`")));
         };
         (only.listen, only.tls) = (None, None);
-        Self::new(config, Link::new(move || options().map_err(config_error))?, false, Sockets::default())
+        Self::new(config, Link::new(options)?, false, Sockets::default())
     }
 
     /// Commits the calls recorded so far within a second, for a user who is waiting to see them.
@@ -244,8 +248,9 @@ impl Gate {
     ) -> Result<(), GateError> {
         let (shared, seal) = (&self.0.shared, CancellationToken::new());
         let mut background = JoinSet::new();
-        background.spawn(session::review(Arc::clone(shared)));
-        background.spawn(session::follow(Arc::clone(shared), self.verify_login()));
+        background.spawn(session::review(Arc::clone(shared)).map(GateError::Cluster));
+        background
+            .spawn(session::follow(Arc::clone(shared), self.verify_login()).map(|never| match never {}));
         let mut recording = AbortOnDropHandle::new(tokio::spawn({
             let (shared, seal) = (Arc::clone(shared), seal.clone());
             async move { shared.recorder.run(|| Some(shared.link.client()), seal).await }

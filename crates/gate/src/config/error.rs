@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use crate::{
-    http::HttpSettingsError, mcp::McpSettingsError, postgres::PostgresSettingsError, session::TlsConfigError,
+    http::HttpSettingsError,
+    mcp::McpSettingsError,
+    postgres::PostgresSettingsError,
+    session::{BoxError, TlsConfigError},
 };
-
-/// An error that is only displayed, such as the reason why a file could not be loaded.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum GateConfigError {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Body, CallerSettingsError, full};
 use crate::{
     Cause, Refusal,
-    config::{Callers, Listener},
+    session::{Callers, Listener},
 };
 
 const METADATA: &str = "/.well-known/oauth-protected-resource";

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 
 use super::{Front, Headers, Mask, forwarded, links::LinkRewriter, path, proof, range::ByteRange, template};
-use crate::config::Callers;
+use crate::session::Callers;
 
 const SECRET: &str = "s3cr/et";
 

@@ -29,22 +29,21 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
-use serde::Deserialize;
-use tokio::net::TcpListener;
-
 pub use connection::{Arrival, serve_callers};
 pub use error::{
     CallerSettingsError, HeaderSettingsError, HttpSettingsError, LoginTemplateError, MissingFieldError,
     UpstreamUrlError,
 };
 pub use front::Front;
+use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 pub use mask::Mask;
 pub use problem::refused;
+use serde::Deserialize;
 pub use template::{Headers, check_template};
+use tokio::net::TcpListener;
 pub use upstream::check_url;
 
-use crate::{config::Listener, session::Entrance};
+use crate::session::{Entrance, Listener};
 
 pub type BodyError = Box<dyn Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BodyError>;

@@ -8,7 +8,10 @@ use secrecy::ExposeSecret as _;
 use sha2::{Digest as _, Sha256};
 
 use super::front::only;
-use crate::{Cause, Refusal, config::Callers, session::Proof};
+use crate::{
+    Cause, Refusal,
+    session::{Callers, Proof},
+};
 
 const AUTHORIZATION: &str = "authorization";
 const TASK: &str = "revolve-task";

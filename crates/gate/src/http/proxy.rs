@@ -24,9 +24,8 @@ use super::{
 };
 use crate::{
     Cause, Refusal,
-    config::{Callers, Listener, LoginSource},
     record::Outcome,
-    session::{Login, Session},
+    session::{Callers, Listener, Login, LoginSource, Session},
 };
 
 /// A request body of known length up to this size is buffered, so that the request can be retried with a newer login.

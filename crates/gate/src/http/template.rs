@@ -9,8 +9,7 @@ use serde::Deserialize;
 use super::{HeaderSettingsError, LoginTemplateError, Mask, MissingFieldError, forwarded};
 use crate::{
     Cause, Refusal,
-    config::{Listener, LoginSource},
-    session::Login,
+    session::{Listener, Login, LoginSource},
 };
 
 #[derive(Clone, Default, Deserialize)]

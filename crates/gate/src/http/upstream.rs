@@ -11,7 +11,10 @@ use hyper_util::{
 };
 
 use super::{Body, HttpSettingsError, Settings, UpstreamUrlError, front::address_of};
-use crate::{Cause, Refusal, config::Listener, session::upstream_tls};
+use crate::{
+    Cause, Refusal,
+    session::{Listener, upstream_tls},
+};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// Shorter than the idle timeout of common servers, so that a request rarely picks a connection that is closing.

@@ -14,6 +14,7 @@ use tokio::{
 };
 
 use super::{
+    approval,
     approved::{self, Approval},
     conversation::{Conversation, lock},
     listing::{self, Changes},
@@ -28,7 +29,7 @@ use super::{
     wording,
 };
 use crate::{
-    Cause, Refusal, Statement, judge,
+    Cause, Refusal, Statement,
     record::{self, Outcome},
     session::Session,
 };
@@ -184,7 +185,7 @@ impl Call<'_> {
                 Some(approval) => approval,
                 None => {
                     let call = approved::call_text(&self.request, &session.caller().gate);
-                    Approval::new(judge::approval::ask(session, &subject.request(), &call).await?)
+                    Approval::new(approval::ask(session, &subject.request(), &call).await?)
                 }
             });
             approved::drop_unseen(&mut self.request);

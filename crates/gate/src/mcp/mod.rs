@@ -4,6 +4,7 @@
 //! remote HTTP server. The gate forwards messages without translating between protocol versions: the two ends negotiate
 //! one themselves.
 
+mod approval;
 mod approved;
 mod call;
 mod conversation;

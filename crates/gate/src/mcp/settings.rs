@@ -13,13 +13,12 @@ use reqwest::{Client, Url, redirect};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{
-    config::{BoxError, Listener, LoginSource},
     http::{
         CallerSettingsError, Front, HeaderSettingsError, Headers, LoginTemplateError, UpstreamUrlError,
         check_template, check_url,
     },
     postgres,
-    session::{TlsConfigError, upstream_tls},
+    session::{BoxError, Listener, LoginSource, TlsConfigError, upstream_tls},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -232,7 +231,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::config::Callers;
+    use crate::session::Callers;
 
     #[test]
     fn the_executable_is_looked_up_on_the_path_of_the_command() {

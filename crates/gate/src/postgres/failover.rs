@@ -10,7 +10,7 @@ use super::{
     Settings, lock,
     upstream::{SaltedPasswords, Upstream, UpstreamError},
 };
-use crate::{config::Listener, session::Login};
+use crate::session::{Listener, Login};
 
 /// When no server is writable, the read-only primary is used for this long without another search. Logins that are
 /// read-only by default would otherwise try every server for each connection.

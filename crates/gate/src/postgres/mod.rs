@@ -44,8 +44,7 @@ use self::{
 };
 use crate::{
     Cause, Refusal,
-    config::Callers,
-    session::{Entrance, Login, Session},
+    session::{Callers, Entrance, Login, Session},
     sql::Reader,
 };
 

@@ -16,10 +16,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde::Deserialize;
 
 use super::failover::LastPrimary;
-use crate::{
-    config::{Listener, LoginSource},
-    session::{Login, TlsConfigError, upstream_tls},
-};
+use crate::session::{Listener, Login, LoginSource, TlsConfigError, upstream_tls};
 
 const PORT: u16 = 5432;
 /// The TCP connect timeout for a host when there are others to try.

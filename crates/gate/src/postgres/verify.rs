@@ -1,6 +1,6 @@
 //! Tries a credential's login at the databases that callers use, before the gate relies on it.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use futures::{StreamExt as _, stream};
 
@@ -10,10 +10,7 @@ use super::{
     failover,
     upstream::{SaltedPasswords, UpstreamError},
 };
-use crate::{
-    config::{Config, Listener, Protocol},
-    session::{Login, LoginFailure},
-};
+use crate::session::{Listener, Login, LoginFailure};
 
 /// Test connections that one listener opens at the same time.
 const PARALLEL_LOGINS: usize = 2;
@@ -36,18 +33,17 @@ struct ListenerVerifier {
 
 impl LoginVerifier {
     /// Reads the callers' databases from the state directory.
-    ///
-    /// # Errors
-    ///
-    /// If a listener's file cannot be read.
-    pub fn load(config: &Config) -> Result<Self, LoadDatabasesError> {
+    pub(crate) fn for_listeners<'a>(
+        listeners: impl Iterator<Item = (&'a Listener, &'a Settings)>,
+        state: &Path,
+    ) -> Result<Self, LoadDatabasesError> {
         let mut verifiers = Vec::new();
-        for (listener, protocol) in &config.listeners {
-            if let (Protocol::Postgres(settings), Some(_)) = (protocol, listener.credential()) {
+        for (listener, settings) in listeners {
+            if listener.credential().is_some() {
                 verifiers.push(ListenerVerifier {
                     listener: listener.clone(),
-                    settings: Settings::clone(settings),
-                    databases: Arc::new(UsedDatabases::load(&config.state, &listener.name)?),
+                    settings: settings.clone(),
+                    databases: Arc::new(UsedDatabases::load(state, &listener.name)?),
                     salted: SaltedPasswords::default(),
                 });
             }

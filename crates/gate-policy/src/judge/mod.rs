@@ -1,0 +1,184 @@
+//! Authorizes requests against the cluster's policies. A request that cannot be evaluated is refused.
+
+mod cache;
+mod policy_check;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api::v1;
+use policy::Action;
+
+pub use self::policy_check::called;
+use self::{
+    cache::{SessionCache, Verdicts},
+    policy_check::PolicyCheck,
+};
+use crate::{Caller, Cause, Refusal, Request, SqlDepth, Statement};
+
+pub struct Policies {
+    read: Result<policy::Policies, Refusal>,
+    depend_on_time: bool,
+}
+
+impl Policies {
+    /// Parses the policies. If one fails to parse, every request is refused, because that policy might forbid it.
+    #[must_use]
+    pub fn read(texts: &BTreeMap<String, String>) -> Self {
+        let read = policy::Policies::read(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+        match read.and_then(|policies| Ok((policies.depends_on_time()?, policies))) {
+            Ok((depend_on_time, policies)) => Self { read: Ok(policies), depend_on_time },
+            Err(error) => {
+                tracing::error!(%error, "failed to parse the policies; refusing all requests");
+                let message = format!("the gate cannot read the policies: {error}");
+                let refusal = Refusal::new(
+                    Cause::Unavailable,
+                    message,
+                    "upgrade the gate to the version of the cluster",
+                );
+                Self { read: Err(refusal), depend_on_time: false }
+            }
+        }
+    }
+}
+
+/// A snapshot of the policies and identities. It is replaced when either changes, which discards its cached decisions.
+pub struct Rules {
+    policies: Arc<Policies>,
+    identities: BTreeMap<String, v1::GateIdentity>,
+    verdicts: Verdicts,
+    sql_depths: SessionCache<SqlDepth>,
+    /// A session makes either HTTP requests or MCP calls, so the action is not part of the key.
+    attributes_read: SessionCache<Option<Vec<&'static str>>>,
+}
+
+impl Rules {
+    #[must_use]
+    pub fn new(policies: Arc<Policies>, identities: BTreeMap<String, v1::GateIdentity>) -> Self {
+        Self {
+            policies,
+            identities,
+            verdicts: Verdicts::default(),
+            sql_depths: SessionCache::default(),
+            attributes_read: SessionCache::default(),
+        }
+    }
+
+    #[must_use]
+    pub const fn policies(&self) -> &Arc<Policies> {
+        &self.policies
+    }
+
+    #[must_use]
+    pub const fn identities(&self) -> &BTreeMap<String, v1::GateIdentity> {
+        &self.identities
+    }
+
+    /// Authorizes a request. `session` is the cache key for `caller`. Only an MCP call can be refused with
+    /// [`Cause::NeedsApproval`].
+    pub fn judge(
+        &self,
+        session: u64,
+        caller: &Caller,
+        request: &Request<'_>,
+        approved: bool,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
+        let authorize = |approved| {
+            let policy_check = self.policy_check(caller, approved, now_ms)?;
+            self.check_depth(session, caller, request)?;
+            policy_check.authorize(request)
+        };
+        match request {
+            Request::Query(..) if self.sql_depth(session, caller) == SqlDepth::Stripped => Ok(()),
+            // A statement belongs to one database, so the key does not need its name.
+            Request::Query(statement, database) if !approved => {
+                let second = if self.policies.depend_on_time { now_ms / 1_000 } else { 0 };
+                let key = (session, statement.id, database.is_default);
+                self.verdicts.get_or_judge(key, second, || authorize(false))
+            }
+            Request::Mcp { .. } if !approved => authorize(false).map_err(|refusal| match authorize(true) {
+                Ok(()) => {
+                    let message = format!("{} unless a person approves it", refusal.message);
+                    Refusal { cause: Cause::NeedsApproval, message, ..refusal }
+                }
+                // This refusal names the rule that still applies after an approval.
+                Err(refusal) => refusal,
+            }),
+            Request::Query(..) | Request::Http { .. } | Request::Mcp { .. } => authorize(approved),
+        }
+    }
+
+    /// Returns how thoroughly the caller's SQL must be analyzed. `session` is the cache key for `caller`.
+    #[must_use]
+    pub fn sql_depth(&self, session: u64, caller: &Caller) -> SqlDepth {
+        match self.policy_check(caller, false, 0) {
+            // Every request is refused.
+            Err(_) => SqlDepth::Parsed,
+            Ok(policy_check) if policy_check.policies.governs(Action::Execute) => {
+                self.sql_depths.get_or_find(session, || policy_check.sql_depth())
+            }
+            Ok(_) if caller.proof == policy::PASSWORD_PROOF => SqlDepth::Stripped,
+            Ok(_) => SqlDepth::Parsed,
+        }
+    }
+
+    /// Whether any `request` or `call` policy that can apply to the caller reads one of these context attributes.
+    #[must_use]
+    pub fn reads_any(&self, session: u64, caller: &Caller, action: Action, attributes: &[&str]) -> bool {
+        match self.policy_check(caller, false, 0) {
+            Ok(policy_check) if policy_check.policies.governs(action) => {
+                let read = self.attributes_read.get_or_find(session, || policy_check.attributes_read(action));
+                read.is_none_or(|read| read.iter().any(|attribute| attributes.contains(attribute)))
+            }
+            // Every request is allowed, or every request is refused.
+            Ok(_) | Err(_) => false,
+        }
+    }
+
+    /// Whether to list a tool, prompt or resource. False only if it is refused for all arguments, even with approval.
+    #[must_use]
+    pub fn may_list(&self, caller: &Caller, method: &str, name: &str, now_ms: u64) -> bool {
+        let may_allow =
+            |approved| self.policy_check(caller, approved, now_ms).is_ok_and(|it| it.may_allow(method, name));
+        may_allow(false) || may_allow(true)
+    }
+
+    /// Refuses a statement that was analyzed less thoroughly than the current rules need. Its sets of names may lack
+    /// something that those rules forbid.
+    fn check_depth(&self, session: u64, caller: &Caller, request: &Request<'_>) -> Result<(), Refusal> {
+        let statements: &[Arc<Statement>] = match *request {
+            Request::Query(statement, _) => std::slice::from_ref(statement),
+            Request::Mcp { sql, .. } => sql,
+            Request::Http { .. } => &[],
+        };
+        if statements.iter().all(|it| it.depth >= self.sql_depth(session, caller)) {
+            return Ok(());
+        }
+        let message = "a policy now applies to this caller, and the statement was sent before it did";
+        Err(Refusal::new(Cause::Ended, message, "connect again, and repeat the statement"))
+    }
+
+    fn policy_check<'a>(
+        &'a self,
+        caller: &'a Caller,
+        approved: bool,
+        now_ms: u64,
+    ) -> Result<PolicyCheck<'a>, Refusal> {
+        let policies = self.policies.read.as_ref().map_err(Clone::clone)?;
+        let name = &caller.identity;
+        let identity = self.identities.get(name);
+        if identity.is_some_and(|it| it.locked) {
+            let remedy = "see why with `revolve revocation list`";
+            return Err(Refusal::new(Cause::Ended, format!("identity `{name}` is locked"), remedy));
+        }
+        let is_governed =
+            || [Action::Execute, Action::Request, Action::Call].into_iter().any(|it| policies.governs(it));
+        if identity.is_none() && is_governed() {
+            let message = format!("the gate has not yet received identity `{name}` from the cluster");
+            return Err(Refusal::new(Cause::Unavailable, message, "try again"));
+        }
+        Ok(PolicyCheck { policies, caller, identity, approved, now_ms })
+    }
+}

@@ -1,0 +1,8 @@
+//! Describes the callers of a gate and their requests, and authorizes each request against the cluster's policies.
+
+pub mod judge;
+mod refusal;
+mod request;
+
+pub use refusal::{Cause, Refusal};
+pub use request::{Caller, Database, Request, SqlDepth, Statement};

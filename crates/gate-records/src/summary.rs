@@ -1,0 +1,208 @@
+//! Summarizes a segment for the cluster. Literals are never included.
+
+use std::collections::HashMap;
+
+use api::{
+    records::{NAME_BYTES, TEXT_BYTES},
+    v1,
+};
+
+use crate::{
+    clip,
+    segment::{CallOutcome, Damage, End, Entries, Entry, RecordedCall, RecordedCaller},
+};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+/// The size budget for the distinct requests in one commit, and the overhead of each request beyond its texts.
+const REQUESTS_BYTES: usize = 384 << 10;
+const REQUEST_BYTES: usize = 64;
+/// The cluster lists at most this many requests per category.
+const OF_A_SORT: usize = 32;
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Key {
+    outcome: CallOutcome,
+    /// The database, the request, the reason and the approver.
+    texts: [String; 4],
+}
+
+#[derive(Default)]
+pub(super) struct SegmentSums {
+    all: Vec<Sum>,
+    /// Indexes into `all`, by caller and day.
+    places: HashMap<(usize, u64), usize>,
+    /// Reused, so that a repeated request needs no allocation.
+    key: Option<Key>,
+    entries: usize,
+}
+
+struct Sum {
+    wire: v1::CallSummary,
+    listener: String,
+    requests: Vec<v1::CallGroup>,
+    places: HashMap<Key, usize>,
+    /// The position of its last entry in the segment.
+    latest: usize,
+}
+
+pub(super) fn summaries(body: &[u8]) -> Result<Vec<v1::CallSummary>, Damage> {
+    let (mut entries, mut sums) = (Entries::of(body), SegmentSums::default());
+    while let Some(entry) = entries.next()? {
+        match entry {
+            Entry::Call(call) => sums.add_call(&entries.callers, &call),
+            Entry::End(end) => sums.add_end(&entries.callers, &end),
+        }
+    }
+    Ok(sums.finish())
+}
+
+impl SegmentSums {
+    pub(super) fn add_call(&mut self, callers: &[RecordedCaller], call: &RecordedCall<'_>) {
+        let at = self.place_of(callers, call.caller, call.at_ms);
+        self.entries += 1;
+        let sum = &mut self.all[at];
+        sum.add(call, &mut self.key);
+        (sum.latest, sum.wire.open) = (self.entries, true);
+    }
+
+    pub(super) fn add_end(&mut self, callers: &[RecordedCaller], end: &End) {
+        let at = self.place_of(callers, end.caller, end.at_ms);
+        self.entries += 1;
+        let sum = &mut self.all[at];
+        (sum.latest, sum.wire.open, sum.wire.ended) = (self.entries, end.others, true);
+        sum.wire.last_ms = sum.wire.last_ms.max(end.at_ms);
+    }
+
+    /// Returns the index of the caller's summary, creating it if needed. Callers with a fixed password share one per
+    /// day.
+    fn place_of(&mut self, callers: &[RecordedCaller], number: usize, at_ms: u64) -> usize {
+        let caller = &callers[number];
+        let day = if caller.has_fixed_password() { at_ms / DAY_MS } else { 0 };
+        *self.places.entry((number, day)).or_insert_with(|| {
+            let is_shared = |it: &Sum| {
+                let v1::CallSummary { daily, identity, task, first_ms, .. } = &it.wire;
+                *daily && first_ms / DAY_MS == day && *identity == caller.identity && *task == caller.task
+            };
+            let shared = self.all.iter().position(|it| caller.has_fixed_password() && is_shared(it));
+            shared.unwrap_or_else(|| {
+                self.all.push(Sum::new(caller, at_ms));
+                self.all.len() - 1
+            })
+        })
+    }
+
+    /// Returns the summaries, dividing the size budget for requests evenly among them.
+    pub(super) fn finish(mut self) -> Vec<v1::CallSummary> {
+        // A task's last entry determines whether it still has an open session.
+        let mut latest = HashMap::new();
+        for Sum { wire, latest: position, .. } in &self.all {
+            let last =
+                latest.entry((wire.identity.clone(), wire.task.clone())).or_insert((*position, wire.open));
+            *last = (*last).max((*position, wire.open));
+        }
+        let mut ranked = Vec::new();
+        for (at, sum) in self.all.iter_mut().enumerate() {
+            sum.wire.open = latest[&(sum.wire.identity.clone(), sum.wire.task.clone())].1;
+            let mut taken = 0;
+            for group in by_rank(std::mem::take(&mut sum.requests)) {
+                taken += REQUEST_BYTES + api::wire_size(&group);
+                ranked.push((taken, at, group));
+            }
+        }
+        ranked.sort_by_key(|(taken, ..)| *taken);
+        let mut room = REQUESTS_BYTES;
+        for (_, at, group) in ranked {
+            let Some(left) = room.checked_sub(REQUEST_BYTES + api::wire_size(&group)) else { break };
+            room = left;
+            self.all[at].wire.requests.push(group);
+        }
+        self.all.into_iter().map(|sum| sum.wire).collect()
+    }
+}
+
+impl Sum {
+    fn new(caller: &RecordedCaller, at_ms: u64) -> Self {
+        let wire = v1::CallSummary {
+            identity: caller.identity.clone(),
+            task: caller.task.clone(),
+            lease: caller.lease.clone(),
+            daily: caller.has_fixed_password(),
+            first_ms: at_ms,
+            last_ms: at_ms,
+            ..Default::default()
+        };
+        let listener = clip(&caller.listener, NAME_BYTES).to_owned();
+        Self { wire, listener, requests: Vec::new(), places: HashMap::new(), latest: 0 }
+    }
+
+    fn add(&mut self, call: &RecordedCall<'_>, key: &mut Option<Key>) {
+        let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
+        (self.wire.first_ms, self.wire.last_ms) =
+            (self.wire.first_ms.min(call.at_ms), self.wire.last_ms.max(call.at_ms));
+        let totals = self.wire.totals.get_or_insert_default();
+        let outcome_total = match call.outcome {
+            CallOutcome::Done => &mut totals.done,
+            CallOutcome::Failed => &mut totals.failed,
+            CallOutcome::Refused => &mut totals.refused,
+            CallOutcome::Cut => &mut totals.cut,
+            CallOutcome::Passed => &mut totals.passed,
+        };
+        add(outcome_total, call.count);
+        add(&mut totals.approved, if call.approved_by.is_empty() { 0 } else { call.count });
+        add(&mut totals.rows, call.rows);
+        add(&mut totals.bytes, call.bytes);
+
+        let key = key.get_or_insert_with(|| Key { outcome: call.outcome, texts: Default::default() });
+        key.outcome = call.outcome;
+        for (part, text) in
+            key.texts.iter_mut().zip([&call.database, &call.what, &call.reason, &call.approved_by])
+        {
+            clip(text, TEXT_BYTES).clone_into(part);
+        }
+        let index = self.places.get(key).copied().unwrap_or_else(|| {
+            self.places.insert(key.clone(), self.requests.len());
+            let [database, what, reason, approved_by] = key.texts.clone();
+            self.requests.push(v1::CallGroup {
+                listener: self.listener.clone(),
+                protocol: clip(&call.protocol, NAME_BYTES).to_owned(),
+                database,
+                what,
+                outcome: call.outcome.as_str().to_owned(),
+                reason,
+                approved_by,
+                ..Default::default()
+            });
+            self.requests.len() - 1
+        });
+        let group = &mut self.requests[index];
+        add(&mut group.count, call.count);
+        add(&mut group.rows, call.rows);
+        add(&mut group.bytes, call.bytes);
+    }
+}
+
+/// Orders requests round-robin by category (stopped, approved, other), and by reason within each category. A flood in
+/// one category, or against one rule, therefore cannot hide the others.
+fn by_rank(requests: Vec<v1::CallGroup>) -> impl Iterator<Item = v1::CallGroup> {
+    let stopped = [CallOutcome::Refused, CallOutcome::Cut].map(CallOutcome::as_str);
+    let mut turns = HashMap::new();
+    let mut all = Vec::<(usize, usize, _)>::new();
+    for group in requests {
+        let category = match (group.approved_by.is_empty(), stopped.contains(&group.outcome.as_str())) {
+            (true, true) => 0,
+            (false, _) => 1,
+            (true, false) => 2,
+        };
+        let turn = turns.entry((category, group.reason.clone())).or_insert(0_usize);
+        *turn += 1;
+        all.push((*turn, category, group));
+    }
+    all.sort_by_key(|(turn, ..)| *turn);
+    let mut counts = [0; 3];
+    for (turn, category, _) in &mut all {
+        counts[*category] += 1;
+        *turn = counts[*category];
+    }
+    all.sort_by_key(|(turn, category, _)| (*turn, *category));
+    all.into_iter().take_while(|(turn, ..)| *turn <= OF_A_SORT).map(|(.., group)| group)
+}

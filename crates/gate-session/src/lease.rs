@@ -1,0 +1,75 @@
+//! Renews a session's lease while the session is open, and ends the lease afterwards.
+
+use std::{sync::Arc, time::Duration};
+
+use api::v1;
+use gate_policy::{Cause, Refusal};
+use tokio::time::{sleep, timeout};
+
+use crate::{Shared, registry::Admitted};
+
+/// Minimum delay between two renewal attempts.
+const EXTEND_AGAIN: Duration = Duration::from_millis(250);
+/// Initial and maximum delay between attempts to end a lease.
+const LEAVE_AGAIN: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
+
+pub(super) async fn keep(gate: Arc<Shared>, admitted: Arc<Admitted>, mut expires_ms: u64) {
+    let lease = &admitted.wire.lease;
+    let reason = tokio::select! {
+        biased;
+        reason = admitted.end.reached() => reason,
+        reason = extend(&gate, lease, &mut expires_ms) => return gate.cut(admitted.wire.id, reason),
+    };
+    let (lease, request) = (lease.clone(), v1::LeaveRequest { lease: lease.clone(), reason: reason.message });
+    // Do not keep the lease's password in memory while the cluster is unreachable.
+    drop(admitted);
+    let mut wait = LEAVE_AGAIN[0];
+    while gate.now_ms() < expires_ms {
+        let permit = gate.lease_calls.acquire().await;
+        let request = &request;
+        let outcome = gate.link.call(|client| async move { client.leave(request.clone()).await }).await;
+        drop(permit);
+        match outcome {
+            Ok(_) => return tracing::debug!(lease, "the lease is ended"),
+            Err(error) if error.is_transient() => {
+                tracing::debug!(lease, %error, "failed to end the lease; retrying")
+            }
+            Err(error) => {
+                return tracing::warn!(lease, %error, "failed to end the lease; it will expire");
+            }
+        }
+        sleep(wait).await;
+        wait = (wait * 2).min(LEAVE_AGAIN[1]);
+    }
+}
+
+/// Renews the lease whenever half of its remaining time has passed. Returns once it has expired.
+async fn extend(gate: &Shared, lease: &str, expires_ms: &mut u64) -> Refusal {
+    let mut problem = None;
+    loop {
+        let remaining = || Duration::from_millis(expires_ms.saturating_sub(gate.now_ms()));
+        sleep((remaining() / 2).max(EXTEND_AGAIN).min(remaining())).await;
+        if remaining().is_zero() {
+            let reason = problem.unwrap_or_else(|| "it reached its maximum lifetime".to_owned());
+            return Refusal::new(Cause::Ended, format!("{lease} has expired: {reason}"), "connect again");
+        }
+        let renewal = async {
+            let _permit = gate.lease_calls.acquire().await;
+            let request = || v1::ExtendRequest { lease: lease.to_owned() };
+            gate.link.call(|client| async move { client.extend_gate_lease(request()).await }).await
+        };
+        let result = timeout(remaining(), renewal).await;
+        let unreachable = || "the cluster was unreachable, so it was not extended".to_owned();
+        match result {
+            Ok(Ok(extended)) => (*expires_ms, problem) = (extended.expires_ms, None),
+            Ok(Err(error)) => {
+                if problem.is_none() {
+                    tracing::warn!(lease, %error, "failed to extend the lease");
+                }
+                let refused = error.refused().filter(|_| !error.is_transient());
+                problem = Some(refused.map_or_else(unreachable, |refused| refused.message.clone()));
+            }
+            Err(_) => problem = problem.or_else(|| Some(unreachable())),
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! State shared by all listeners of a gate: the result of the last review, the credentials and the sessions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use api::{document::Span, v1};
+use arc_swap::ArcSwap;
+use gate_policy::{
+    Cause, Refusal,
+    judge::{Policies, Rules},
+};
+use gate_records::Recorder;
+use tokio::{
+    sync::{Notify, Semaphore, watch},
+    time::Instant,
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{
+    Link,
+    config::Listener,
+    credential::{Credential, CredentialStats},
+    lock,
+    password::FixedPasswords,
+    registry,
+    registry::{Admitted, Registry},
+    throttle::Throttle,
+    usage::Tasks,
+};
+
+/// Maximum concurrent admission calls, and separately lease calls, to the cluster.
+const CALLS: usize = 32;
+/// Extra age allowed for the feed, which confirms that it is up to date less often than reviews do.
+const FEED_SLACK: Duration = Duration::from_secs(10);
+
+pub struct Shared {
+    pub link: Link,
+    pub recorder: Recorder,
+    pub stopping: CancellationToken,
+    /// None for a gate that acknowledges nothing.
+    pub(super) instance: Option<String>,
+    pub(super) credentials: BTreeMap<String, Credential>,
+    /// Woken when an event may have become enforced.
+    pub(super) progress: Arc<Notify>,
+    /// None before the first review.
+    pub(super) standing: watch::Sender<Option<Standing>>,
+    pub(super) feed_heard_at: Mutex<Instant>,
+    pub(super) tasks: Mutex<Tasks>,
+    pub(super) passwords: FixedPasswords,
+    pub(super) throttle: Mutex<Throttle>,
+    /// Keeps refused callers from filling the log.
+    pub(super) logged: tls::Throttle,
+    pub(super) admissions: Semaphore,
+    pub(super) lease_calls: Semaphore,
+    /// The tasks that request, renew or end leases.
+    pub(super) leases: TaskTracker,
+    sessions: Mutex<Registry>,
+    next_session: AtomicU64,
+    rules: watch::Sender<Arc<Rules>>,
+    /// A lock-free copy of `rules`, which is read for every request.
+    rules_now: ArcSwap<Rules>,
+    started: Instant,
+    /// The cluster's clock at `started`.
+    started_ms: AtomicU64,
+}
+
+/// The result of the last successful review.
+pub(super) struct Standing {
+    pub asked_at: Instant,
+    pub gate: String,
+    pub credentials: Vec<v1::GateCredential>,
+    /// Why the cluster no longer accepts the gate.
+    pub dismissed: Option<Refusal>,
+}
+
+impl Shared {
+    pub fn new<'a>(
+        link: Link,
+        recorder: Recorder,
+        instance: Option<String>,
+        credentials: impl Iterator<Item = &'a str>,
+    ) -> Arc<Self> {
+        let progress = Arc::new(Notify::new());
+        // No session exists before the first review has replaced these.
+        let rules = Arc::new(Rules::new(Arc::new(Policies::read(&BTreeMap::new())), BTreeMap::new()));
+        Arc::new(Self {
+            link,
+            recorder,
+            stopping: CancellationToken::new(),
+            instance,
+            credentials: credentials
+                .map(|name| (name.to_owned(), Credential::new(name, &progress)))
+                .collect(),
+            progress,
+            standing: watch::Sender::new(None),
+            feed_heard_at: Mutex::new(Instant::now()),
+            tasks: Mutex::default(),
+            passwords: FixedPasswords::default(),
+            throttle: Mutex::default(),
+            logged: tls::Throttle::default(),
+            admissions: Semaphore::new(CALLS),
+            lease_calls: Semaphore::new(CALLS),
+            leases: TaskTracker::new(),
+            sessions: Mutex::default(),
+            next_session: AtomicU64::new(1),
+            rules_now: ArcSwap::new(Arc::clone(&rules)),
+            rules: watch::Sender::new(rules),
+            started: Instant::now(),
+            started_ms: AtomicU64::new(0),
+        })
+    }
+
+    pub async fn ready(&self) {
+        self.reviewed().await;
+        for credential in self.credentials.values() {
+            credential.asked().await;
+        }
+    }
+
+    /// Returns the time since the last successful review was sent.
+    pub fn review_age(&self) -> Option<Duration> {
+        self.standing.borrow().as_ref().map(|standing| standing.asked_at.elapsed())
+    }
+
+    pub fn credential_stats(&self) -> impl Iterator<Item = (&str, CredentialStats)> {
+        self.credentials.iter().map(|(name, credential)| (name.as_str(), credential.stats()))
+    }
+
+    pub fn cut_all(&self, reason: &Refusal) {
+        self.cut_where(|_| Some(reason.clone()));
+    }
+
+    pub async fn leases_ended(&self) {
+        self.leases.close();
+        self.leases.wait().await;
+    }
+
+    pub(super) async fn reviewed(&self) {
+        drop(self.standing.subscribe().wait_for(Option::is_some).await);
+    }
+
+    pub(super) fn sessions(&self) -> MutexGuard<'_, Registry> {
+        lock(&self.sessions)
+    }
+
+    pub(super) fn next_session(&self) -> u64 {
+        self.next_session.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn credential(&self, name: &str) -> &Credential {
+        self.credentials.get(name).expect("the gate was created with the credentials of its listeners")
+    }
+
+    pub(super) fn rules(&self) -> arc_swap::Guard<Arc<Rules>> {
+        self.rules_now.load()
+    }
+
+    pub(super) fn watch_rules(&self) -> watch::Receiver<Arc<Rules>> {
+        self.rules.subscribe()
+    }
+
+    /// Publishes new rules if the policies or an identity changed, and drops unused identities at the same time.
+    pub(super) fn update_rules(&self, policies: Option<Arc<Policies>>, identities: Vec<v1::GateIdentity>) {
+        self.rules.send_if_modified(|rules| {
+            if policies.is_none() && identities.iter().all(|it| rules.identities().get(&it.name) == Some(it))
+            {
+                return false;
+            }
+            let mut used: BTreeSet<String> =
+                self.sessions().all().iter().map(|it| it.wire.identity.clone()).collect();
+            let standing = self.standing.borrow();
+            used.extend(standing.iter().flat_map(|it| &it.credentials).map(|it| it.identity.clone()));
+            let mut all = rules.identities().clone();
+            all.retain(|name, _| used.contains(name));
+            all.extend(identities.into_iter().map(|it| (it.name.clone(), it)));
+            *rules = Arc::new(Rules::new(policies.unwrap_or_else(|| Arc::clone(rules.policies())), all));
+            self.rules_now.store(Arc::clone(rules));
+            true
+        });
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.started_ms.load(Ordering::Relaxed).saturating_add(self.running_ms())
+    }
+
+    pub(super) fn set_now_ms(&self, now_ms: u64) {
+        self.started_ms.store(now_ms.saturating_sub(self.running_ms()), Ordering::Relaxed);
+    }
+
+    /// Refuses if the gate was rejected, or if its view of the cluster is too old for the listener.
+    pub(super) fn check_standing(&self, listener: &Listener) -> Result<(), Refusal> {
+        let unavailable =
+            |message| Err(Refusal::new(Cause::Unavailable, message, "try again when the cluster is back"));
+        let mut age = match &*self.standing.borrow() {
+            None => return unavailable("the gate has not reached its cluster yet".to_owned()),
+            Some(Standing { dismissed: Some(reason), .. }) => return Err(reason.clone()),
+            Some(standing) => standing.asked_at.elapsed(),
+        };
+        if listener.credential().is_some() {
+            age = age.max(lock(&self.feed_heard_at).elapsed().saturating_sub(FEED_SLACK));
+        }
+        match listener.max_stale {
+            Some(max_stale) if age > max_stale => unavailable(format!(
+                "the gate has had no contact with its cluster for {} (`maxStale` of listener `{}`)",
+                Span(u64::try_from(max_stale.as_millis()).unwrap_or(u64::MAX)),
+                listener.name
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Ends idle sessions, sessions whose listener is past its `maxStale`, and logins past `overlapMax`.
+    pub(super) fn sweep(&self) {
+        let idle = self.sessions().remove_idle();
+        idle.iter().for_each(|admitted| self.finish(admitted, registry::left()));
+        self.cut_where(|admitted| self.check_standing(&admitted.listener).err());
+        let (all, now_ms) = (self.sessions().all(), self.now_ms());
+        all.iter().for_each(|admitted| admitted.usage.turn_day(&admitted.listener, now_ms));
+        lock(&self.throttle).sweep(Instant::now());
+        for reviewed in self.standing.borrow().iter().flat_map(|standing| &standing.credentials) {
+            if let Some(credential) = self.credentials.get(&reviewed.name) {
+                credential.end_overdue(&reviewed.overdue_versions);
+            }
+        }
+    }
+
+    pub(super) fn cut_where(&self, reason_for: impl Fn(&Admitted) -> Option<Refusal>) {
+        let all = self.sessions().all();
+        for admitted in all {
+            if let Some(reason) = reason_for(&admitted) {
+                self.cut(admitted.wire.id, reason);
+            }
+        }
+    }
+
+    pub(super) fn cut(&self, id: u64, reason: Refusal) {
+        let Some(admitted) = self.sessions().remove(id) else { return };
+        let gate_policy::Caller { listener, identity, task, .. } = &*admitted.caller;
+        tracing::info!(listener, identity, task, "a session is cut: {reason}");
+        self.finish(&admitted, reason);
+    }
+
+    /// Ends a session that was removed from the registry. The task that renews its lease then ends the lease.
+    pub(super) fn finish(&self, admitted: &Admitted, reason: Refusal) {
+        admitted.end.set(reason.clone());
+        if let Some(lease) = &admitted.lease {
+            lease.end.set(reason);
+        }
+        self.recorder.session_ended(&admitted.caller);
+    }
+
+    fn running_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}

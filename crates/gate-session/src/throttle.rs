@@ -1,0 +1,136 @@
+//! Limits the load that refused callers put on the cluster. Each address has a budget of refusals. Once it is used up,
+//! new proofs from that address are queued, and recently refused ones get the cached refusal. A previously accepted
+//! proof is never delayed by other callers at its address.
+
+use std::{collections::HashMap, net::IpAddr, time::Duration};
+
+use gate_policy::{Cause, Refusal};
+use tokio::time::Instant;
+
+use crate::{proof::Digest, registry::Key};
+
+/// The cost of one refusal. The budget refills over time, which allows a burst of 20 and then 5 per second.
+const COST: Duration = Duration::from_millis(200);
+const BUDGET: Duration = Duration::from_secs(4);
+const LONGEST_WAIT: Duration = Duration::from_secs(2);
+/// How long a refusal is cached.
+const REMEMBERED: Duration = Duration::from_secs(1);
+/// Maximum size of each of the three maps.
+const ENTRIES: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct Throttle {
+    /// When each address's budget is full again. Addresses that do not fit into the map share the key `None`.
+    whole_at: HashMap<Option<IpAddr>, Instant>,
+    refused: HashMap<Key, (Instant, Refusal)>,
+    accepted: HashMap<Digest, Instant>,
+}
+
+impl Throttle {
+    /// Reserves a slot, and returns how long to wait before calling the cluster.
+    pub fn turn(&mut self, key: &Key, now: Instant) -> Result<Duration, Refusal> {
+        let wait = self.whole_at(key.from, now).saturating_duration_since(now + BUDGET);
+        if wait.is_zero() || self.accepted.contains_key(&key.proof) {
+            return Ok(Duration::ZERO);
+        }
+        if let Some((_, refusal)) = self.refused.get(key).filter(|(at, _)| now - *at < REMEMBERED) {
+            return Err(refusal.clone());
+        }
+        if wait > LONGEST_WAIT {
+            let message = format!("too many callers from {} were refused", key.from);
+            return Err(Refusal::new(Cause::Limit, message, "try again in a few seconds"));
+        }
+        *self.whole_at(key.from, now) += COST;
+        Ok(wait)
+    }
+
+    pub fn note_accepted(&mut self, key: &Key, now: Instant) {
+        if self.accepted.len() >= ENTRIES {
+            let mut seen: Vec<Instant> = self.accepted.values().copied().collect();
+            let (_, &mut median, _) = seen.select_nth_unstable(ENTRIES / 2);
+            self.accepted.retain(|_, at| *at > median);
+        }
+        self.accepted.insert(key.proof, now);
+        self.refused.remove(key);
+    }
+
+    pub fn note_refused(&mut self, key: &Key, refusal: &Refusal, now: Instant) {
+        self.accepted.remove(&key.proof);
+        let refilled_at = self.whole_at(key.from, now);
+        // Once the budget is used up, the cost was already charged when the slot was reserved.
+        if *refilled_at <= now + BUDGET {
+            *refilled_at = (*refilled_at).max(now) + COST;
+        }
+        if self.refused.len() < ENTRIES {
+            self.refused.insert(key.clone(), (now, refusal.clone()));
+        }
+    }
+
+    pub fn sweep(&mut self, now: Instant) {
+        self.whole_at.retain(|_, refilled_at| *refilled_at > now);
+        self.refused.retain(|_, (at, _)| now - *at < REMEMBERED);
+    }
+
+    fn whole_at(&mut self, from: IpAddr, now: Instant) -> &mut Instant {
+        // One host can own a whole /64.
+        let network = Some(match from {
+            IpAddr::V4(_) => from,
+            IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
+        });
+        let has_room = self.whole_at.len() < ENTRIES || self.whole_at.contains_key(&network);
+        self.whole_at.entry(network.filter(|_| has_room)).or_insert(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(proof: u32, from: &str) -> Key {
+        let mut digest = [0; 32];
+        digest[..4].copy_from_slice(&proof.to_be_bytes());
+        Key { listener: "orders".into(), proof: digest, task: "t".into(), from: from.parse().unwrap() }
+    }
+
+    /// Simulates 100 refused callers per second for a minute, and returns how many reach the cluster.
+    fn count_cluster_calls(throttle: &mut Throttle, now: &mut Instant, caller: impl Fn(u32) -> Key) -> usize {
+        let mut calls = 0;
+        for number in 0..6000 {
+            if throttle.turn(&caller(number), *now).is_ok() {
+                calls += 1;
+                throttle.note_refused(
+                    &caller(number),
+                    &Refusal::new(Cause::Unproven, "unknown token", ""),
+                    *now,
+                );
+            }
+            *now += Duration::from_millis(10);
+            throttle.sweep(*now);
+        }
+        calls
+    }
+
+    #[test]
+    fn bad_proofs_reach_the_cluster_five_times_a_second_and_delay_no_accepted_caller() {
+        let (mut throttle, mut now) = (Throttle::default(), Instant::now());
+        let good = key(1_000_000, "2001:db8::1");
+        throttle.note_accepted(&good, now);
+        let calls = count_cluster_calls(&mut throttle, &mut now, |number| {
+            key(number, &format!("2001:db8::{number}"))
+        });
+        assert!((300..=335).contains(&calls), "{calls}");
+        assert_eq!(throttle.turn(&good, now), Ok(Duration::ZERO));
+        assert_eq!(throttle.turn(&key(1_000_001, "192.0.2.1"), now), Ok(Duration::ZERO));
+    }
+
+    #[test]
+    fn a_retrying_caller_gets_its_cached_refusal_and_does_not_block_others() {
+        let (mut throttle, mut now) = (Throttle::default(), Instant::now());
+        let calls = count_cluster_calls(&mut throttle, &mut now, |_| key(1, "127.0.0.1"));
+        assert!(calls <= 335, "{calls}");
+        let refusal = Refusal::new(Cause::Unproven, "unknown token", "");
+        throttle.note_refused(&key(1, "127.0.0.1"), &refusal, now);
+        assert_eq!(throttle.turn(&key(1, "127.0.0.1"), now), Err(refusal));
+        assert!(throttle.turn(&key(2, "127.0.0.1"), now).unwrap() <= COST);
+    }
+}

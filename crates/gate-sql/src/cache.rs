@@ -1,0 +1,98 @@
+//! Caches analyzed statements, keyed by their text without literals.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use gate_policy::Statement;
+
+use crate::outline::Outline;
+
+/// Measured by the estimate in [`Entry::new`].
+const MAX_BYTES: usize = 32 << 20;
+
+#[derive(Default)]
+pub struct Cache {
+    entries: HashMap<Arc<str>, Entry>,
+    bytes: usize,
+}
+
+pub struct Entry {
+    pub outline: Arc<Outline>,
+    pub statement: Arc<Statement>,
+    pub validity: Validity,
+    bytes: usize,
+    was_used: AtomicBool,
+}
+
+/// How long a cached statement stays correct.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Validity {
+    Always,
+    /// As long as the catalog has this version.
+    Catalog(u64),
+    /// The catalog lacked a name, which may exist by the next use.
+    Once,
+}
+
+impl Cache {
+    pub fn get(&self, stripped: &str) -> Option<&Entry> {
+        let entry = self.entries.get(stripped)?;
+        if !entry.was_used.load(Ordering::Relaxed) {
+            entry.was_used.store(true, Ordering::Relaxed);
+        }
+        Some(entry)
+    }
+
+    pub fn insert(&mut self, stripped: Arc<str>, mut entry: Entry) {
+        entry.bytes += 4 * stripped.len();
+        if entry.bytes > MAX_BYTES / 4 {
+            return;
+        }
+        if self.bytes + entry.bytes > MAX_BYTES {
+            // Keep the entries used since the last eviction, up to half of the capacity.
+            self.bytes = 0;
+            self.entries.retain(|_, it| {
+                let stays = std::mem::take(it.was_used.get_mut()) && self.bytes + it.bytes <= MAX_BYTES / 2;
+                self.bytes += if stays { it.bytes } else { 0 };
+                stays
+            });
+        }
+        self.bytes += entry.bytes;
+        self.bytes -= self.entries.insert(stripped, entry).map_or(0, |old| old.bytes);
+    }
+}
+
+impl Entry {
+    pub fn new(outline: Arc<Outline>, statement: Arc<Statement>, validity: Validity) -> Self {
+        let sets = [&statement.tables, &statement.writes, &statement.columns, &statement.functions];
+        let names: usize = sets.into_iter().flatten().map(|it| it.len() + 64).sum();
+        let parts =
+            outline.mentions.len() + outline.scopes.len() + outline.references.len() + outline.labels.len();
+        let bytes = 2048 + names + 256 * parts;
+        Self { outline, statement, validity, bytes, was_used: AtomicBool::new(false) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_texts_neither_grows_the_cache_nor_evicts_what_is_in_use() {
+        let entry = || Entry::new(Arc::default(), Arc::default(), Validity::Always);
+        let mut cache = Cache::default();
+        cache.insert("often".into(), entry());
+        for number in 0..5_000 {
+            assert!(cache.get("often").is_some());
+            cache.insert(format!("{number:5000}").into(), entry());
+            assert!(cache.bytes <= MAX_BYTES);
+        }
+        assert!(cache.entries.len() < 2_000);
+        assert_eq!(cache.bytes, cache.entries.values().map(|it| it.bytes).sum::<usize>());
+    }
+}

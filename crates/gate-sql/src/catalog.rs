@@ -1,0 +1,145 @@
+//! The tables of one database, read from system catalogs that every role can query.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde::Deserialize;
+
+use crate::outline::Outline;
+
+/// A statement that any role may run, whatever its `search_path`. It returns two columns of text for
+/// [`Catalog::from_rows`].
+#[derive(Debug)]
+pub struct CatalogQuery {
+    pub sql: &'static str,
+    /// In text format.
+    pub parameters: Vec<String>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    /// `None` if the rows were not a valid result of a [`CatalogQuery`].
+    pub(super) database: Option<Database>,
+    pub(super) tables: BTreeMap<Oid, Table>,
+    /// Tables by name. The name of an index maps to its table.
+    named: HashMap<String, Vec<Oid>>,
+    children: HashMap<Oid, Vec<Oid>>,
+    /// The views that read a table, and the tables with foreign keys to it.
+    dependents: HashMap<Oid, Vec<Oid>>,
+}
+
+pub type Oid = u32;
+
+#[derive(Debug, Deserialize, PartialEq, Eq)]
+pub struct Database {
+    pub encoding: String,
+    /// The functions that can be called with one argument, and can therefore be written as `value.function`.
+    pub functions: BTreeSet<String>,
+}
+
+/// A table, view or sequence.
+#[derive(Debug, Default, Deserialize, PartialEq, Eq)]
+#[serde(default)]
+pub struct Table {
+    pub oid: Oid,
+    pub schema: String,
+    pub name: String,
+    pub columns: Vec<String>,
+    indexes: Vec<String>,
+    parents: Vec<Oid>,
+    referenced: Vec<Oid>,
+    /// The tables that a view or a table's rules read, followed by the functions they call.
+    pub reads: Vec<Read>,
+    pub calls: Vec<String>,
+}
+
+#[derive(Debug, Deserialize, PartialEq, Eq)]
+pub struct Read {
+    pub oid: Oid,
+    pub is_whole: bool,
+    pub columns: Vec<String>,
+}
+
+impl CatalogQuery {
+    pub(super) const fn whole() -> Self {
+        let sql = concat!(
+            "WITH relations AS (SELECT tableoid, * FROM pg_catalog.pg_class), routines AS (TABLE pg_catalog.pg_proc)\n",
+            include_str!("catalog.sql")
+        );
+        Self { sql, parameters: Vec::new() }
+    }
+
+    /// Loads just enough to resolve one text: the objects it names, and everything reachable from those tables.
+    pub(super) fn for_outline(outline: &Outline) -> Self {
+        let names = serde_json::json!(outline.catalog_names()).to_string();
+        let cascades = outline.mentions.iter().any(|it| it.cascades);
+        let sql = concat!(include_str!("catalog_named.sql"), include_str!("catalog.sql"));
+        Self { sql, parameters: vec![names, cascades.to_string()] }
+    }
+}
+
+impl Catalog {
+    /// Builds a catalog from query results. If the rows are invalid, every statement that names a table becomes opaque.
+    #[must_use]
+    pub fn from_rows(rows: Vec<Vec<String>>) -> Self {
+        let mut catalog = Self::default();
+        for row in rows {
+            match &row[..] {
+                [kind, json] if kind == "database" => catalog.database = serde_json::from_str(json).ok(),
+                [_, json] => {
+                    let Ok(table) = serde_json::from_str::<Table>(json) else { return Self::default() };
+                    catalog.tables.insert(table.oid, table);
+                }
+                _ => return Self::default(),
+            }
+        }
+        for (&oid, table) in &catalog.tables {
+            for name in table.indexes.iter().chain([&table.name]) {
+                catalog.named.entry(name.clone()).or_default().push(oid);
+            }
+            for parent in &table.parents {
+                catalog.children.entry(*parent).or_default().push(oid);
+            }
+            for used in table.reads.iter().map(|it| &it.oid).chain(&table.referenced) {
+                catalog.dependents.entry(*used).or_default().push(oid);
+            }
+        }
+        catalog
+    }
+
+    /// Returns the tables with this name. Without a schema, all schemas are searched.
+    pub(super) fn find(&self, schema: Option<&str>, name: &str) -> Vec<&Table> {
+        let tables = self.named.get(name).into_iter().flatten().filter_map(|oid| self.tables.get(oid));
+        tables.filter(|it| schema.is_none_or(|schema| it.schema == schema)).collect()
+    }
+
+    /// Returns the table and all tables that share rows with it through partitioning or inheritance.
+    pub(super) fn family(&self, oid: Oid) -> BTreeSet<Oid> {
+        let below = reachable([oid].into(), |it| self.children.get(&it));
+        reachable(below, |it| self.tables.get(&it).map(|table| &table.parents))
+    }
+
+    /// Returns the tables that `CASCADE` may affect, starting from this one.
+    pub(super) fn cascade(&self, oid: Oid) -> BTreeSet<Oid> {
+        let mut reached = self.family(oid);
+        loop {
+            let dependents = reachable(reached.clone(), |it| self.dependents.get(&it));
+            let wider = reachable(dependents, |it| self.children.get(&it));
+            if wider.len() == reached.len() {
+                return reached;
+            }
+            reached = wider;
+        }
+    }
+
+    pub(super) fn has_function(&self, name: &str) -> bool {
+        self.database.as_ref().is_some_and(|it| it.functions.contains(name))
+    }
+}
+
+fn reachable<'a>(mut found: BTreeSet<Oid>, next: impl Fn(Oid) -> Option<&'a Vec<Oid>>) -> BTreeSet<Oid> {
+    let mut rest: Vec<Oid> = found.iter().copied().collect();
+    while let Some(oid) = rest.pop() {
+        rest.extend(next(oid).into_iter().flatten().filter(|it| found.insert(**it)));
+    }
+    found
+}

@@ -1,0 +1,63 @@
+//! Fuzz entry point for SQL analysis.
+
+use crate::{
+    Catalog, STACK_BYTES, before_first_value,
+    lexer::{Connection, Kind, Lexer},
+    outline::Outline,
+    resolve::resolve,
+    strip::strip,
+};
+
+/// Checks that stripping keeps every token except literals, and that the result can be parsed and resolved.
+///
+/// # Panics
+///
+/// If one of these checks fails.
+pub fn sql(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (mut stripped, mut cautious) = (String::new(), String::new());
+    let outcome = strip(&text, Connection::Watched, &mut stripped);
+    if strip(&text, Connection::Unseen, &mut cautious).is_ok() {
+        assert_eq!((outcome, &stripped), (Ok(()), &cautious));
+    }
+    assert!(stripped.starts_with(before_first_value(&stripped).trim_end_matches('…')));
+    if outcome.is_err() {
+        return;
+    }
+    assert_eq!(tokens(&text), tokens(&stripped), "{stripped}");
+    let read = move || resolve(&Outline::read(&stripped, Connection::Watched), Some(&catalog())).statement;
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(read).expect("a thread starts");
+    let statement = thread.join().expect("reading does not panic");
+    assert!(statement.writes.is_subset(&statement.tables));
+    for column in &statement.columns {
+        assert!(statement.tables.iter().any(|table| column.starts_with(table)), "{column}");
+    }
+}
+
+fn tokens(text: &str) -> Vec<(Kind, String)> {
+    let mut lexer = Lexer::new(text, Connection::Watched).expect("it was split before");
+    let tokens = std::iter::from_fn(|| lexer.token().expect("it was split before"));
+    let is_literal = |kind| matches!(kind, Kind::String | Kind::Number);
+    tokens.map(|it| (it.kind, if is_literal(it.kind) { String::new() } else { it.value() })).collect()
+}
+
+pub(super) fn catalog() -> Catalog {
+    Catalog::from_rows(rows())
+}
+
+pub(super) fn rows() -> Vec<Vec<String>> {
+    let tables = [
+        r#"{"oid": 1, "schema": "s", "name": "t", "columns": ["a", "b", "c"], "indexes": ["t_key"]}"#,
+        r#"{"oid": 2, "schema": "s", "name": "u", "columns": ["a", "d"], "referenced": [1]}"#,
+        r#"{"oid": 3, "schema": "s", "name": "twin", "columns": ["a"]}"#,
+        r#"{"oid": 4, "schema": "z", "name": "twin", "columns": ["b"]}"#,
+        r#"{"oid": 5, "schema": "s", "name": "p", "columns": ["a"]}"#,
+        r#"{"oid": 6, "schema": "s", "name": "p1", "columns": ["a"], "parents": [5]}"#,
+        r#"{"oid": 7, "schema": "s", "name": "p2", "columns": ["a"], "parents": [5]}"#,
+        r#"{"oid": 8, "schema": "s", "name": "v", "columns": ["x"], "calls": ["lower"],
+            "reads": [{"oid": 2, "is_whole": false, "columns": ["d"]}]}"#,
+    ];
+    let database = ("database", r#"{"encoding": "UTF8", "functions": ["to_json", "upper"]}"#);
+    let rows = tables.into_iter().map(|it| ("table", it)).chain([database]);
+    rows.map(|(kind, json)| vec![kind.to_owned(), json.to_owned()]).collect()
+}

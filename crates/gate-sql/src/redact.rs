@@ -1,0 +1,39 @@
+//! Truncates texts that do not parse. After a stray or missing quote, values are outside the quotes and look like
+//! names.
+
+use std::sync::Arc;
+
+use crate::lexer::{Connection, Kind, Lexer};
+
+/// Marks a truncated text.
+pub const ELLIPSIS: char = '…';
+const MARKS_BETWEEN_NAMES: [&str; 4] = [".", ",", "*", ";"];
+const WORDS_BEFORE_VALUES: [&str; 5] = ["password", "like", "ilike", "to", "stdin"];
+
+/// Truncates a stripped text at the first position where a value could appear.
+#[must_use]
+pub fn before_first_value(stripped: &str) -> Arc<str> {
+    if stripped.is_empty() {
+        return Arc::default();
+    }
+    let stripped = stripped.trim_end_matches(ELLIPSIS);
+    format!("{}{ELLIPSIS}", &stripped[..safe_length(stripped)]).into()
+}
+
+fn safe_length(stripped: &str) -> usize {
+    let Ok(mut lexer) = Lexer::new(stripped, Connection::Watched) else { return 0 };
+    let mut length = 0;
+    while let Ok(Some(token)) = lexer.token() {
+        let is_last = match token.kind {
+            Kind::String | Kind::Number => break,
+            Kind::Mark => !MARKS_BETWEEN_NAMES.contains(&&*token.text),
+            Kind::Word => WORDS_BEFORE_VALUES.iter().any(|it| it.eq_ignore_ascii_case(&token.text)),
+            Kind::Quoted | Kind::Parameter => false,
+        };
+        length = lexer.offset();
+        if is_last {
+            break;
+        }
+    }
+    length
+}

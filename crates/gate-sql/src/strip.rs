@@ -1,0 +1,131 @@
+//! Removes literals and comments from a text. Later stages only read the result, so it can serve as the cache key.
+
+use crate::lexer::{Connection, Kind, LexError, Lexer, NUMBER};
+
+/// Replaces a string literal.
+pub const STRING: &str = "'?'";
+/// The settings that affect how PostgreSQL tokenizes a text, with the values that the lexer assumes.
+pub const LEXICAL_SETTINGS: [(&str, &[&str]); 2] =
+    [("client_encoding", &["utf8", "utf-8", "unicode"]), ("standard_conforming_strings", &["on", "true"])];
+
+/// Appends the stripped text to `stripped`. On error, `stripped` contains the part before the error.
+pub fn strip(text: &str, connection: Connection, stripped: &mut String) -> Result<(), LexError> {
+    strip_up_to(usize::MAX, text, connection, stripped)
+}
+
+/// Stops as soon as `stripped` is longer than `bytes`.
+pub fn strip_up_to(
+    bytes: usize,
+    text: &str,
+    connection: Connection,
+    stripped: &mut String,
+) -> Result<(), LexError> {
+    let mut lexer = Lexer::new(text, connection)?;
+    let mut last = Kind::Mark;
+    while stripped.len() <= bytes
+        && let Some(token) = lexer.token()?
+    {
+        // Adjacent tokens must not merge into one, as `u&` and a string would.
+        let would_join = token.kind != Kind::Mark && (last != Kind::Mark || stripped.ends_with('&'));
+        if (token.is_spaced || would_join) && !stripped.is_empty() {
+            stripped.push(' ');
+        }
+        let shown = match token.kind {
+            Kind::String if !is_about_setting(stripped, &token.text) => STRING,
+            Kind::Number => NUMBER,
+            Kind::String | Kind::Word | Kind::Quoted | Kind::Parameter | Kind::Mark => &token.text,
+        };
+        stripped.push_str(shown);
+        last = token.kind;
+    }
+    Ok(())
+}
+
+/// Whether a string is kept: the name in `set_config('name', …)`, or the value in `SET client_encoding TO 'UTF8'`.
+fn is_about_setting(before: &str, string: &str) -> bool {
+    let Some(inside) = string.strip_prefix('\'').and_then(|it| it.strip_suffix('\'')) else { return false };
+    if let Some(before) = without(before, "(") {
+        return without(before, "set_config").is_some()
+            && inside.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'_' | b'.'));
+    }
+    LEXICAL_SETTINGS.iter().any(|(setting, values)| {
+        values.iter().any(|it| it.eq_ignore_ascii_case(inside))
+            && match without(before, "=").or_else(|| without(before, "to")) {
+                Some(before) => without(before, setting).is_some(),
+                None => without(before, "set names").is_some(),
+            }
+    })
+}
+
+fn without<'a>(text: &'a str, end: &str) -> Option<&'a str> {
+    let text = text.trim_ascii_end();
+    let (rest, last) = text.split_at_checked(text.len().checked_sub(end.len())?)?;
+    last.eq_ignore_ascii_case(end).then_some(rest)
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    pub const CASES: [(&str, &str); 19] = [
+        ("  SELECT a,'b''c' ,\n1.5e-3,.5, 0x_1F, 1_000, $12 -- d", "SELECT a,'?' , $?,$?, $?, $?, $12"),
+        ("a /* b /* c */ ' */ d /*/ */ e /**/ f", "a d e f"),
+        ("a -- b\rc", "a c"),
+        (r"E'a\'b' c e'\\' d 'e\' f", "'?' c '?' d '?' f"),
+        ("E'a' -- '\n -- b\n'\\' c' d", "'?' d"),
+        ("E'a' /**/\n'\\' c", "'?' '?' c"),
+        ("'a' 'b'", "'?' '?'"),
+        ("$a$ $b$ $A$ $$a$ b $$'$$ c$$d", "'?' b '?' c$$d"),
+        ("B'01' x'1f' N'a' be'c'", "'?' '?' '?' be '?'"),
+        (r"U&'\0061' u&'!0061' /**/ UESCAPE '!' a", "'?' '?' a"),
+        (r#"U&"\0061\+000062\\""\D83D\DE00" U&"!0022" uescape '!'"#, r#""ab\""😀" """""#),
+        ("u&$$a$$ u&b", "u& '?' u& b"),
+        ("a+-1 b*/* c */2 d@--e\n3 f<=-4", "a+-$? b* $? d@ $? f<=-$?"),
+        (r#""a""b"."--" é"#, r#""a""b"."--" é"#),
+        ("a::b[1:2] c:=3", "a::b[$?:$?] c:=$?"),
+        ("set_config ( 'app.user', 'kim', true)", "set_config ( 'app.user', '?', true)"),
+        (
+            "SET client_encoding TO 'UTF8'; SET NAMES 'utf8'",
+            "SET client_encoding TO 'UTF8'; SET NAMES 'utf8'",
+        ),
+        ("SET client_encoding = 'SJIS'", "SET client_encoding = '?'"),
+        ("a = 'on' AND f('b')", "a = '?' AND f('?')"),
+    ];
+
+    #[test]
+    fn literals_and_comments_are_taken_out() {
+        for (text, expected) in CASES {
+            assert_eq!(stripped(text, Connection::Watched).as_deref(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn text_that_cannot_be_tokenized_reliably_is_an_error() {
+        for (error, texts) in [
+            (LexError::Unterminated, &["'a", r"E'a\'", r"E'\", "\"a", "/* /* */", "$a$ $b$", "'a'\n'"][..]),
+            (LexError::Junk, &["1from", "1e'a'", "1e+", "$1a", "0x", "0b12", "1_", "1._0", "1$$a$$"]),
+            (LexError::Stray, &["a\0b", "{", r"\d", "1..2", "$a", &"+-".repeat(40)]),
+            (LexError::Name, &["\"\"", r#"U&"\00""#, r#"U&"\0000""#, r#"U&"\D83D""#, "U&'a' UESCAPE E'!'"]),
+        ] {
+            for text in texts {
+                assert_eq!(stripped(text, Connection::Watched), Err(error), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_string_whose_end_depends_on_untracked_settings_is_an_error() {
+        for text in [r"'a\', b --'", r"N'\'", "'a'\n'\\'", r"E'ぁ\', b --'"] {
+            assert_eq!(stripped(text, Connection::Unseen), Err(LexError::Ambiguous), "{text}");
+            assert!(stripped(text, Connection::Watched).is_ok(), "{text}");
+        }
+        for text in [r"'\d+'", r"'a\\'", r"E'\''", r"$$\$$", "'é'"] {
+            assert_eq!(stripped(text, Connection::Unseen).as_deref(), Ok(STRING), "{text}");
+        }
+    }
+
+    fn stripped(text: &str, connection: Connection) -> Result<String, LexError> {
+        let mut stripped = String::new();
+        strip(text, connection, &mut stripped).map(|()| stripped)
+    }
+}

@@ -1,0 +1,103 @@
+//! The syntax tree of one statement, following PostgreSQL's grammar. Node kinds are named after the rules in its
+//! `gram.y`.
+
+use postgresql_cst_parser::{NodeOrToken, ResolvedNode, syntax_kind::SyntaxKind};
+
+use crate::lexer::{Kind, Token};
+
+/// The symbols that the grammar distinguishes. It treats all others as generic operators.
+const MARKS: &str = ", ( ) [ ] . ; : + - * / % ^ < > = :: := => <= >= <> !=";
+
+/// A token or a grammar rule. Rules that matched nothing are omitted.
+pub struct Node {
+    pub kind: SyntaxKind,
+    /// A token's value. Empty for a rule.
+    pub value: String,
+    pub children: Vec<Node>,
+}
+
+impl Node {
+    /// Returns `None` if the grammar rejects the statement. Recurses about once per token.
+    pub fn parse(tokens: &[Token<'_>]) -> Option<Self> {
+        let plain: Vec<&str> = tokens.iter().map(plain).collect();
+        let root = postgresql_cst_parser::parse(&plain.join(" ")).ok()?;
+        let mut rest = tokens.iter();
+        Self::copy(&root, &mut rest).filter(|_| rest.next().is_none())
+    }
+
+    /// Copies the library's tree. The library shares subtrees by a short hash and has its own lexer, so each of its
+    /// tokens is compared with ours.
+    fn copy(node: &ResolvedNode, tokens: &mut std::slice::Iter<'_, Token<'_>>) -> Option<Self> {
+        let mut children = Vec::new();
+        for child in node.children_with_tokens() {
+            match child {
+                NodeOrToken::Node(child) => children.push(Self::copy(child, tokens)?),
+                NodeOrToken::Token(child) if child.kind() == SyntaxKind::Whitespace => {}
+                NodeOrToken::Token(child) => {
+                    let value = tokens.next().filter(|it| plain(it) == child.text())?.value();
+                    children.push(Self { kind: child.kind(), value, children: Vec::new() });
+                }
+            }
+        }
+        // A rule that matched nothing between two tokens may span the space between them.
+        children.retain(|it| !it.children.is_empty() || !it.value.is_empty());
+        Some(Self { kind: node.kind(), value: String::new(), children })
+    }
+
+    pub fn child(&self, kind: SyntaxKind) -> Option<&Self> {
+        self.children.iter().find(|it| it.kind == kind)
+    }
+
+    pub fn has(&self, kind: SyntaxKind) -> bool {
+        self.child(kind).is_some()
+    }
+
+    /// The outermost nodes of that kind, from left to right.
+    pub fn all(&self, kind: SyntaxKind) -> Vec<&Self> {
+        self.find(|it| it.kind == kind).collect()
+    }
+
+    pub fn contains(&self, kind: SyntaxKind) -> bool {
+        self.find(|it| it.kind == kind).next().is_some()
+    }
+
+    pub fn tokens(&self) -> impl Iterator<Item = &Self> {
+        self.find(|it| it.children.is_empty())
+    }
+
+    /// The value of its first token.
+    pub fn word(&self) -> &str {
+        self.tokens().next().map_or("", |it| &it.value)
+    }
+
+    /// The parts of a dotted name, or of a list of names.
+    pub fn names(&self) -> Vec<&str> {
+        self.tokens().step_by(2).map(|it| it.value.as_str()).collect()
+    }
+
+    fn find(&self, predicate: impl Fn(&Self) -> bool) -> impl Iterator<Item = &Self> {
+        let mut rest = vec![self];
+        std::iter::from_fn(move || {
+            loop {
+                let node = rest.pop()?;
+                if predicate(node) {
+                    return Some(node);
+                }
+                rest.extend(node.children.iter().rev());
+            }
+        })
+    }
+}
+
+/// Returns the simplest token that the grammar treats the same way. The library's lexer panics on some other tokens.
+fn plain<'a>(token: &'a Token<'_>) -> &'a str {
+    match token.kind {
+        Kind::Word if token.text.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_') => &token.text,
+        Kind::Word | Kind::Quoted => "name0",
+        Kind::String => "''",
+        Kind::Number => "0",
+        Kind::Parameter => "$1",
+        Kind::Mark if MARKS.split(' ').any(|it| it == token.text) => &token.text,
+        Kind::Mark => "~",
+    }
+}
