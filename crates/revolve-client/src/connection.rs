@@ -21,7 +21,6 @@ use tonic::{
 
 use crate::{
     Error, Options, OptionsError, ReceiptStage,
-    subscriber::{SubscribeOptions, Subscriber},
     transport::Transport,
     v1::{
         AcknowledgeRequest, LeaveInstanceRequest, RevisionRange, TakeTurnRequest, WatchRequest,
@@ -93,20 +92,6 @@ impl Client {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Follows the feed, starting after `options.after`.
-    #[must_use]
-    pub fn subscribe(&self, options: SubscribeOptions) -> Subscriber {
-        self.subscribe_as("", options)
-    }
-
-    /// Follows the feed as a named instance of the token's consumer. An empty name means no instance.
-    ///
-    /// Rotations wait until every running instance has acknowledged, so call [`Subscriber::leave`] on a clean shutdown.
-    #[must_use]
-    pub fn subscribe_as(&self, instance: &str, options: SubscribeOptions) -> Subscriber {
-        Subscriber::new(self.clone(), instance.to_owned(), options)
-    }
-
     /// Acknowledges events for the token's consumer. Success means that a quorum has committed the acknowledgement, and
     /// repeating it changes nothing. Returns the revision up to which the consumer has enforced all its events.
     ///
@@ -165,8 +150,8 @@ impl Client {
 
     /// Reports that an instance has shut down cleanly, so that rotations stop waiting for it.
     ///
-    /// Drop the instance's [`Subscriber`] first. An instance whose application has failed should acknowledge the event
-    /// as failed instead. This has no effect on a server that does not track instances.
+    /// Drop the instance's [`crate::Subscriber`] first. An instance whose application has failed should acknowledge
+    /// the event as failed instead. This has no effect on a server that does not track instances.
     ///
     /// # Errors
     /// [`Error`] tells whether the call was refused, or why no node responded.

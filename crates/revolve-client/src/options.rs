@@ -13,12 +13,12 @@ use rustls::{
 };
 use secrecy::{ExposeSecret as _, SecretString};
 
-use crate::transport::{ALPN, Address};
-
 /// Default of [`Options::timeout`].
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default of [`Options::connect_timeout`].
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The ALPN protocol that the server must negotiate.
+pub(crate) const ALPN: &[u8] = b"h2";
 
 /// The options of a [`crate::Client`].
 #[derive(Debug, Clone)]
@@ -48,6 +48,17 @@ pub struct ClientCertificate {
     pub certificate: String,
     /// Its key.
     pub key: SecretString,
+}
+
+/// A checked address, with everything that is needed to connect to it.
+#[derive(Clone, Debug)]
+pub(crate) struct Address {
+    /// Scheme, host and port.
+    pub(crate) uri: Uri,
+    /// The name that the server's certificate must have, and the TLS configuration; none for plain text.
+    pub(crate) tls: Option<(ServerName<'static>, Arc<ClientConfig>)>,
+    /// The timeout for connecting, including the TLS handshake.
+    pub(crate) connect_timeout: Duration,
 }
 
 impl Options {

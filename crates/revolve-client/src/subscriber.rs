@@ -106,6 +106,22 @@ struct Inner {
     connections: u64,
 }
 
+impl Client {
+    /// Follows the feed, starting after `options.after`.
+    #[must_use]
+    pub fn subscribe(&self, options: SubscribeOptions) -> Subscriber {
+        self.subscribe_as("", options)
+    }
+
+    /// Follows the feed as a named instance of the token's consumer. An empty name means no instance.
+    ///
+    /// Rotations wait until every running instance has acknowledged, so call [`Subscriber::leave`] on a clean shutdown.
+    #[must_use]
+    pub fn subscribe_as(&self, instance: &str, options: SubscribeOptions) -> Subscriber {
+        Subscriber::new(self.clone(), instance.to_owned(), options)
+    }
+}
+
 impl Progress {
     fn new(position: u64) -> Self {
         let updated_at = Instant::now();
@@ -161,7 +177,7 @@ enum Action {
 }
 
 impl Subscriber {
-    pub(crate) fn new(client: Client, instance: String, options: SubscribeOptions) -> Self {
+    fn new(client: Client, instance: String, options: SubscribeOptions) -> Self {
         let now = Instant::now();
         Self {
             progress: Progress::new(options.after),

@@ -8,9 +8,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use http::Uri;
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
-use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -24,7 +22,11 @@ use tonic::{
 };
 use tower::{Service as _, service_fn};
 
-use crate::{Options, error::lacks_cause};
+use crate::{
+    Options,
+    error::lacks_cause,
+    options::{ALPN, Address},
+};
 
 /// The interval and the timeout of HTTP/2 pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -33,8 +35,6 @@ const HEADER_BYTES: u32 = 16 << 20;
 /// How long calls fail immediately after a connection attempt timed out. Calls that were queued behind the attempt get
 /// its error, instead of each waiting for an attempt of its own.
 const QUEUED_CALLS: Duration = Duration::from_millis(100);
-/// The ALPN protocol that the server must negotiate.
-pub(crate) const ALPN: &[u8] = b"h2";
 
 /// The HTTP/2 client preface, followed by an empty SETTINGS frame (RFC 9113, section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -58,16 +58,6 @@ impl Options {
     pub fn install_proxy(open: impl Fn(&str, u16, Duration) -> Option<Tunnel> + Send + Sync + 'static) {
         PROXY.get_or_init(|| Box::new(open));
     }
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Address {
-    /// Scheme, host and port.
-    pub(crate) uri: Uri,
-    /// The name that the server's certificate must have, and the TLS configuration; none for plain text.
-    pub(crate) tls: Option<(ServerName<'static>, Arc<ClientConfig>)>,
-    /// The timeout for connecting, including the TLS handshake.
-    pub(crate) connect_timeout: Duration,
 }
 
 /// The connection to one node. It is opened on first use, and reopened when it is lost.
@@ -183,7 +173,7 @@ mod tests {
 
     use futures::future::join_all;
     use http::Request;
-    use rustls::{RootCertStore, crypto::aws_lc_rs};
+    use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
     use tokio::net::{TcpListener, TcpSocket};
     use tonic::body::Body;
     use tower::ServiceExt as _;
