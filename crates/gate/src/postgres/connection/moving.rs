@@ -46,6 +46,16 @@ pub(super) struct MoveProgress {
     silences: u32,
 }
 
+/// The result of an attempt to move, when the connection is still usable.
+enum MoveOutcome {
+    Moved,
+    /// The connection keeps its old upstream.
+    Postponed {
+        reason: String,
+        retry_after: Duration,
+    },
+}
+
 impl Connection {
     pub(super) fn check_waiting(&mut self) {
         if self.is_replication() {
@@ -79,14 +89,14 @@ impl Connection {
             return Ok(());
         };
         self.backend.begin_move();
-        let moved = tokio::select! {
-            moved = self.move_on() => moved?,
+        let outcome = tokio::select! {
+            outcome = self.move_on() => outcome?,
             reason = session.ended() => return Err(End::Cut(reason.into())),
         };
         self.end_move();
-        if let Err((reason, pause)) = moved {
+        if let MoveOutcome::Postponed { reason, retry_after } = outcome {
             self.log_stay(&reason);
-            self.login_events.push(after(pause, Event::Move));
+            self.login_events.push(after(retry_after, Event::Move));
         }
         Ok(())
     }
@@ -124,9 +134,8 @@ impl Connection {
         }
     }
 
-    /// Performs the move. The inner error is the reason why the connection stays, and the delay before the next
-    /// attempt.
-    async fn move_on(&mut self) -> Result<Result<(), (String, Duration)>, End> {
+    /// Performs the move.
+    async fn move_on(&mut self) -> Result<MoveOutcome, End> {
         let state = tokio::select! {
             state = State::of(&mut self.upstream, self.login.username(), &self.relay) => state,
             reason = self.login.ended() => return Err(End::Cut(reason.into())),
@@ -134,13 +143,11 @@ impl Connection {
         self.pass_aside()?;
         let error = match state {
             Ok(state) if !state.blockers.is_empty() => {
-                return Ok(Err((
-                    format!("it has {}", Vec::from_iter(state.blockers).join(", ")),
-                    HELD_PAUSE,
-                )));
+                let reason = format!("it has {}", Vec::from_iter(state.blockers).join(", "));
+                return Ok(MoveOutcome::Postponed { reason, retry_after: HELD_PAUSE });
             }
             Ok(state) => match self.take_along(state).await? {
-                Ok(()) => return Ok(Ok(())),
+                Ok(()) => return Ok(MoveOutcome::Moved),
                 Err(error) => error,
             },
             Err(UpstreamError::Sql(error)) if !error.is_fatal => error.into(),
@@ -148,11 +155,11 @@ impl Connection {
         };
         if matches!(&error, UpstreamError::Sql(error) if error.code == LOCK_NOT_AVAILABLE) {
             let reason = "a locked table has a row policy, or is used by one of its prepared statements";
-            return Ok(Err((reason.to_owned(), HELD_PAUSE)));
+            return Ok(MoveOutcome::Postponed { reason: reason.to_owned(), retry_after: HELD_PAUSE });
         }
-        let pause = FAILED_PAUSES[self.moves.failures.min(FAILED_PAUSES.len() - 1)];
+        let retry_after = FAILED_PAUSES[self.moves.failures.min(FAILED_PAUSES.len() - 1)];
         self.moves.failures += 1;
-        Ok(Err((format!("the move failed: {error}"), pause)))
+        Ok(MoveOutcome::Postponed { reason: format!("the move failed: {error}"), retry_after })
     }
 
     /// Replaces the upstream with one that uses the current login and has `state`. If the inner result is an error,
