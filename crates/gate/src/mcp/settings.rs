@@ -170,6 +170,14 @@ impl Settings {
             return Err(McpSettingsError::UrlIsListener);
         }
         self.headers.check(listener).map_err(McpSettingsError::InvalidHeaders)?;
+        if self.cacert.is_some() && url.scheme() != "https" {
+            // Only a warning, because released versions start with this configuration.
+            tracing::warn!(
+                "listener `{}`: `mcp.cacert` is ignored because `mcp.url` is `http://`, which does not use TLS; \
+                 write `https://`, or remove `cacert`",
+                listener.name
+            );
+        }
         let client = Client::builder()
             .tls_backend_preconfigured(self.tls(&url)?)
             .redirect(redirect::Policy::none())
