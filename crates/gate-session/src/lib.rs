@@ -16,6 +16,7 @@ mod review;
 mod shared;
 mod sql;
 mod switch;
+mod tasks;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

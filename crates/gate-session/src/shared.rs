@@ -30,8 +30,8 @@ use crate::{
     password::FixedPasswords,
     registry,
     registry::{Admitted, Registry},
+    tasks::Tasks,
     throttle::Throttle,
-    usage::Tasks,
 };
 
 /// Maximum concurrent admission calls, and separately lease calls, to the cluster.
