@@ -13,13 +13,12 @@ use reqwest::{Client, Url, redirect};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{
-    config::{BoxError, Listener, LoginSource},
     http::{
         CallerSettingsError, Front, HeaderSettingsError, Headers, LoginTemplateError, UpstreamUrlError,
         check_template, check_url,
     },
     postgres,
-    session::{TlsConfigError, upstream_tls},
+    session::{BoxError, Listener, LoginSource, TlsConfigError, upstream_tls},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -171,6 +170,14 @@ impl Settings {
             return Err(McpSettingsError::UrlIsListener);
         }
         self.headers.check(listener).map_err(McpSettingsError::InvalidHeaders)?;
+        if self.cacert.is_some() && url.scheme() != "https" {
+            // Only a warning, because released versions start with this configuration.
+            tracing::warn!(
+                "listener `{}`: `mcp.cacert` is ignored because `mcp.url` is `http://`, which does not use TLS; \
+                 write `https://`, or remove `cacert`",
+                listener.name
+            );
+        }
         let client = Client::builder()
             .tls_backend_preconfigured(self.tls(&url)?)
             .redirect(redirect::Policy::none())
@@ -232,7 +239,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::config::Callers;
+    use crate::session::Callers;
 
     #[test]
     fn the_executable_is_looked_up_on_the_path_of_the_command() {
