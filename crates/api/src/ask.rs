@@ -1,19 +1,19 @@
 //! The parameters and bodies of HTTP requests. Responses are [documents](crate::document).
+//!
+//! The `…Input` types are generated from the request messages in `admin.proto`. The others are written by hand, because
+//! their shape differs from that of their message.
 
 mod apply;
 mod feed;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, de};
 
 pub use self::{
     apply::ApplyBody,
-    envelope::{Drill, EnvelopeWanted},
     feed::{Acknowledgement, FeedPlace, InstanceDeparture, Range, Stage},
-    job::{JobAgain, JobEnded, JobWanted, Jobs},
-    usage::{ReachOf, SuggestionFor},
 };
 use crate::{
     FieldError,
@@ -27,41 +27,10 @@ pub trait Ask<Message> {
     fn into_message(self) -> Result<Message, FieldError>;
 }
 
-/// Defines a request type and its conversions to gRPC messages. Each field is copied to the message field of the same
-/// name, or to the field named after `=`.
-macro_rules! requests {
-    ($($(#[$meta:meta])* struct $name:ident $fields:tt for $($message:ident)*;)*) => {$(
-        requests! { @type $(#[$meta])* struct $name $fields }
-        $(requests! { @message $name $message $fields })*
-    )*};
-    (@type $(#[$meta:meta])* struct $name:ident {
-        $($(#[$about:meta])* $field:ident: $type:ty $(= $to:ident)?,)*
-    }) => {
-        $(#[$meta])*
-        #[derive(Clone, Default, Deserialize, JsonSchema)]
-        #[serde(rename_all = "camelCase", deny_unknown_fields)]
-        pub struct $name { $($(#[$about])* pub $field: $type,)* }
-    };
-    (@message $name:ident $message:ident {
-        $($(#[$about:meta])* $field:ident: $type:ty $(= $to:ident)?,)*
-    }) => {
-        impl Ask<v1::$message> for $name {
-            #[allow(unused_mut, clippy::field_reassign_with_default, reason = "some have no field")]
-            fn into_message(self) -> Result<v1::$message, FieldError> {
-                let mut message = v1::$message::default();
-                $(requests!(@field message.$field $(= $to)?) = self.$field.into_value();)*
-                Ok(message)
-            }
-        }
-    };
-    (@field $message:ident.$field:ident) => { $message.$field };
-    (@field $message:ident.$field:ident = $to:ident) => { $message.$to };
-}
+/// The HTTP form of `v1::Policy`, under the name that the generated types use.
+type Policy = PolicyToTry;
 
-// These modules use the macro, so they must be declared after it.
-mod envelope;
-mod job;
-mod usage;
+include!(concat!(env!("OUT_DIR"), "/inputs.rs"));
 
 /// Converts a request field to the type of the message field. An omitted field becomes the default value.
 trait IntoValue<W> {
@@ -84,11 +53,17 @@ macro_rules! identity_conversions {
     )*};
 }
 
-identity_conversions!(String std::collections::BTreeMap<String, String> bool u32 u64 Vec<String>);
+identity_conversions!(String BTreeMap<String, String> bool u32 u64 Vec<String>);
 
 impl IntoValue<u64> for Option<Span> {
     fn into_value(self) -> u64 {
         self.unwrap_or_default().0
+    }
+}
+
+impl IntoValue<Option<u64>> for Option<Span> {
+    fn into_value(self) -> Option<u64> {
+        self.map(|span| span.0)
     }
 }
 
@@ -154,301 +129,19 @@ impl JsonSchema for Node {
     }
 }
 
-requests! {
-    struct NoParameters {} for
-        GetStatusRequest GetClusterRequest GetKeyStatusRequest ListJoinTokensRequest VerifyAuditRequest GetLedgerRequest
-        RenewTokenRequest GetAuthoritiesRequest;
+/// A person who holds a share
+#[derive(Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EnvelopeHolder {
+    pub name: String,
+    /// An age recipient, or an armored OpenPGP public key
+    pub key: String,
+}
 
-    struct ByName { name: String, } for
-        ResumeScheduleRequest TriggerScheduleRequest TestNotificationRequest GetResourceRequest RemoveResourceRequest CheckRequest;
-    struct ByNameWithReason { name: String, reason: String, } for
-        LockIdentityRequest UnlockIdentityRequest ReleaseCredentialRequest RevokeTokenRequest RevokeJoinTokenRequest
-        ForgetOldServersRequest;
-    struct ById { id: String, } for
-        GetRotationRequest RetryRotationRequest GetRevocationRequest GetGrantRequest ApproveGrantRequest RevealGrantRequest
-        PrintEnvelopeRequest ApproveCallRequest;
-    struct ByIdWithReason { id: String, reason: String, } for
-        AbortRotationRequest LiftRevocationRequest DenyGrantRequest EndGrantRequest CloseFindingRequest DenyCallRequest;
-    struct ByNodeWithReason { node: Node, reason: String, } for
-        TransferLeaderRequest PermitRejoinRequest PromoteNodeRequest RemoveNodeRequest;
-    struct WithReason { reason: String, } for
-        RotateDataKeyRequest RotateRootKeyRequest FinishRootKeyRequest ConfirmRestoreRequest SaveSnapshotRequest
-        CollectDebugRequest;
-
-    struct SchedulePause {
-        name: String,
-        reason: String,
-        /// When the schedule resumes automatically
-        until: Option<Date> = until_ms,
-    } for PauseScheduleRequest;
-    struct SigningKeyRotation {
-        reason: String,
-        /// Withdraw the old key now
-        immediately: Option<bool>,
-    } for RotateSigningKeyRequest;
-    struct SecretOf { /// The credential
-        name: String = credential, } for GetSecretRequest;
-    struct LoginsAt { /// The target
-        name: String = target, } for ListLoginsRequest;
-
-    struct Page {
-        /// Maximum number of items
-        limit: Option<u32> = page_size,
-        /// `next` of the previous page
-        after: Option<String> = page_token,
-    } for ListResourcesRequest ListTokensRequest ListCertificatesRequest;
-    struct NewestFirst {
-        /// Maximum number of items
-        limit: Option<u32>,
-        /// `next` of the previous page
-        after: Option<String> = page_token,
-    } for ListRevocationsRequest ListApprovalsRequest;
-    struct Rotations {
-        /// Only rotations of this credential
-        credential: Option<String>,
-        /// Only rotations that are still in progress
-        open: Option<bool> = open_only,
-        /// Maximum number of items
-        limit: Option<u32>,
-        /// `next` of the previous page
-        after: Option<String> = page_token,
-    } for ListRotationsRequest;
-    struct Grants {
-        /// Only items that are still open
-        open: Option<bool> = open_only,
-        /// Maximum number of items
-        limit: Option<u32>,
-        /// `next` of the previous page
-        after: Option<String> = page_token,
-    } for ListGrantsRequest ListLeasesRequest;
-
-    struct Confirmation {
-        id: String,
-        /// Evidence that the manual step is done, such as a ticket
-        evidence: String,
-        /// The name of the new value at the target; the username by default
-        principal: Option<String>,
-        /// The new value, if the step created one
-        secret: Option<String>,
-    } for ConfirmRotationRequest;
-    struct Waiver {
-        /// The consumer
-        name: String = consumer,
-        /// The event; omit it and set `ttl` to waive all outstanding events
-        revision: Option<u64>,
-        /// How long the waiver is valid; permanent by default
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        #[serde(rename = "ttl", alias = "lasts")]
-        lasts: Option<Span> = lasts_ms,
-        reason: String,
-    } for WaiveReceiptRequest;
-    struct Replay {
-        /// The consumer
-        name: String,
-        /// Replay everything after this revision
-        after: u64 = after_revision,
-    } for ReplayConsumerRequest;
-    struct CredentialsRevoked {
-        /// Revoke every version of these credentials
-        credentials: Vec<String>,
-        /// An RFC 5280 reason, such as `key-compromise`
-        reason_code: String,
-        reason: String,
-        /// Time that consumers have to enforce the revocation; `15m` by default
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        ack_within: Option<Span> = ack_within_ms,
-    } for RevokeCredentialsRequest;
-    struct GrantWanted {
-        target: String,
-        /// One of the target's `breakGlassRoles`
-        role: String,
-        /// How long the access is valid after approval, at most `4h`
-        #[serde(rename = "ttl", alias = "duration")]
-        duration: Span = duration_ms,
-        ticket: String,
-        reason: String,
-    } for RequestGrantRequest;
-    struct Review {
-        id: String,
-        /// The result of the review
-        note: String,
-    } for ReviewGrantRequest;
-    struct LeaseWanted {
-        /// The identity of the caller's token by default
-        identity: Option<String>,
-        target: String,
-        /// The role at the target whose privileges the lease gets
-        role: String,
-        /// The task that the lease belongs to; the lease is revoked when the task ends
-        task: String,
-        /// The task step that the lease belongs to; the lease is revoked when the step ends
-        step: Option<String>,
-        /// Lifetime; the template's `maxTtl` by default
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        ttl: Option<Span> = ttl_ms,
-    } for IssueLeaseRequest;
-    struct LeaseAgain {
-        id: String,
-        /// Lifetime from now; the template's `maxTtl` by default
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        ttl: Option<Span> = ttl_ms,
-    } for RenewLeaseRequest;
-    struct LeasesToEnd {
-        id: Option<String>,
-        task: Option<String>,
-        step: Option<String>,
-        identity: Option<String>,
-        reason: String,
-    } for EndLeasesRequest;
-    struct TaskWanted {
-        name: String,
-        /// The identity that runs the task; the identity of the caller's token by default
-        identity: Option<String>,
-        /// The steps in order, each with its logins
-        steps: Vec<TaskStep>,
-        /// The parent task
-        parent: Option<String>,
-        /// The person on whose behalf the task runs
-        on_behalf_of: Option<String>,
-        /// Maximum lifetime; `24h` by default
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        #[serde(rename = "ttl", alias = "lasts")]
-        lasts: Option<Span> = lasts_ms,
-    } for StartTaskRequest;
-    struct TaskDeclared {
-        name: String,
-        /// The identity that runs the task
-        identity: String,
-        /// The steps in order, each with its logins
-        steps: Vec<TaskStep>,
-        /// The person on whose behalf the task runs
-        on_behalf_of: Option<String>,
-        /// Maximum lifetime; `24h` by default
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        ttl: Option<Span> = ttl_ms,
-        /// Claims that the workload's proof must contain, such as `run_id` or `/kubernetes.io/pod/uid`
-        claims: Option<std::collections::BTreeMap<String, String>>,
-    } for DeclareTaskRequest;
-    struct StepWanted {
-        /// The task
-        name: String = task,
-        step: String,
-    } for EnterStepRequest;
-    struct Tasks {
-        /// Only tasks that are still open
-        open: Option<bool> = open_only,
-        /// Maximum number of items
-        limit: Option<u32>,
-        /// `next` of the previous page
-        after: Option<String> = page_token,
-    } for ListTasksRequest;
-    struct ReceiptOfTask {
-        /// The task
-        name: String = task,
-        /// The task's identity, if several identities use the task name
-        identity: Option<String>,
-        /// The start time of the run; the newest run by default
-        started: Option<Date> = started_ms,
-    } for GetTaskReceiptRequest;
-    struct CallsOfTask {
-        /// The task
-        name: String = task,
-        /// The task's identity, if several identities use the task name
-        identity: Option<String>,
-        /// The start time of the run; the newest run by default
-        started: Option<Date> = started_ms,
-    } for GetTaskCallsRequest;
-    struct ReceiptsOfIdentity {
-        /// The identity
-        name: String = identity,
-        /// Exclude tasks that ended before this date
-        from: Option<Date> = from_ms,
-        /// Maximum number of items
-        limit: Option<u32>,
-        /// `next` of the previous page
-        after: Option<String> = page_token,
-    } for ListTaskReceiptsRequest;
-    struct IdentityReviewed {
-        name: String,
-        /// What may it do?
-        may: String,
-        /// When does it do that?
-        when: String,
-        /// How soon does its access expire?
-        ends: String,
-        /// Who is responsible for it?
-        owner: String,
-        /// When was it last needed?
-        used: String,
-        /// The date of the next review
-        next: Date = next_ms,
-    } for ReviewIdentityRequest;
-    struct RiskSeen {
-        name: String,
-        /// `low`, `elevated` or `high`
-        risk: String,
-        reason: String,
-    } for SetRiskRequest;
-    struct OwnerLeft {
-        /// The owner, as written in the `owner` field of identities
-        owner: String,
-        /// Set to true when the owner has returned
-        returned: Option<bool>,
-        reason: String,
-    } for RecordDepartureRequest;
-    struct Findings {
-        /// Only findings of this kind, such as `owner-gone`
-        kind: Option<String>,
-    } for ListFindingsRequest;
-    struct PoliciesToTry {
-        /// Policies to add or replace in the simulation
-        #[serde(default)]
-        policies: Vec<PolicyToTry>,
-        /// Policies to leave out of the simulation
-        #[serde(default)]
-        without: Vec<String>,
-        /// How far back to evaluate requests, such as `7d`
-        since: Span = since_ms,
-    } for SimulatePoliciesRequest;
-    struct TokenWanted {
-        name: String,
-        /// `admin`, `operator`, `approver`, `auditor`, `consumer` or `workload`
-        role: String,
-        /// The principal that uses the token; the token's name by default
-        principal: Option<String>,
-        /// For role `consumer`: the consumer it acts for
-        consumer: Option<String>,
-        /// Lifetime, at most 2 years, or 5 with a reason; by default the token expires after 90 days without use
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        ttl: Option<Span> = ttl_ms,
-        reason: Option<String>,
-        /// Only allow changes in these environments
-        #[serde(default)]
-        environments: Vec<String>,
-        /// Only allow changes to resources of these owners
-        #[serde(default)]
-        owners: Vec<String>,
-        /// For role `workload`: the identity that its leases belong to
-        identity: Option<String>,
-    } for IssueTokenRequest;
-    struct JoinTokenWanted {
-        name: Option<String>,
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        ttl: Option<Span> = ttl_ms,
-        reason: String,
-    } for CreateJoinTokenRequest;
-    struct CertificateWanted {
-        /// The holder's name
-        name: String,
-        /// PKCS #10, PEM
-        request: String = request_pem,
-        #[serde(default, deserialize_with = "scalar::nonzero_option")]
-        ttl: Option<Span> = ttl_ms,
-    } for IssueCertificateRequest;
-    struct CertificateAgain {
-        /// PKCS #10, PEM
-        request: String = request_pem,
-    } for RenewCertificateRequest;
+impl IntoValue<Vec<v1::EnvelopeHolder>> for Vec<EnvelopeHolder> {
+    fn into_value(self) -> Vec<v1::EnvelopeHolder> {
+        self.into_iter().map(|it| v1::EnvelopeHolder { name: it.name, key: it.key }).collect()
+    }
 }
 
 /// What to revoke: one of `credential` (optionally with `version`), `identity` and `grant`.

@@ -22,16 +22,23 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/kinds.rs"));
 }
 
+// The `for_each_…` macros, from which the server and the SDK build their side of each RPC.
+include!(concat!(env!("OUT_DIR"), "/macros.rs"));
+
 #[cfg(feature = "documents")]
 pub mod ask;
 #[cfg(feature = "documents")]
 pub mod document;
+#[cfg(feature = "documents")]
+pub mod endpoint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod records;
 pub mod released;
 #[cfg(feature = "documents")]
 pub mod resource;
+#[cfg(feature = "documents")]
+pub mod response;
 
 #[cfg(feature = "documents")]
 mod field_error;

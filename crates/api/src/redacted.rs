@@ -1,4 +1,4 @@
-//! `Debug` implementations that redact secrets in messages.
+//! `Debug` implementations that hide the fields marked `debug_redact` in `proto/`.
 
 use std::fmt;
 
@@ -9,38 +9,7 @@ const fn redacted(present: bool) -> &'static str {
     if present { "[redacted]" } else { "" }
 }
 
-macro_rules! redacted {
-    ($($message:ident { $($field:ident),* ; $($secret:ident),* })*) => {$(
-        impl fmt::Debug for v1::$message {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.debug_struct(stringify!($message))
-                    $(.field(stringify!($field), &self.$field))*
-                    $(.field(stringify!($secret), &redacted(!self.$secret.is_empty())))*
-                    .finish()
-            }
-        }
-    )*};
-}
-
-redacted! {
-    IssueTokenResponse { expires_ms, warnings; token }
-    InviteWorkerResponse { expires_ms; token }
-    EnrollWorkerResponse { certificate_pem; token }
-    AdmitRequest { identities, task, target, role, address, listener; token }
-    AdmitResponse { session, identity, username, connection, expires_ms; password }
-    WorkerCall { id, deadline_ms; payload }
-    WorkerAnswer { id; payload }
-    CreateJoinTokenResponse { name, expires_ms; token }
-    IssueLeaseResponse { id, username, expires_ms, connection, target, role; password }
-    RevealGrantResponse { username, expires_ms, connection; password }
-    GetSecretResponse { version, username, connection; password, secrets }
-    GetPreviousLoginResponse { version, username; password }
-    Target { name, provider, params, secrets, break_glass_roles, network; admin_password, access }
-    Store { name, kind, params; access }
-    SignIn { name, issuer, client_id, roles, flow; client_secret }
-    Credential { name, identity, target, strategy, usernames, stores, current_version, versions, rotation; adopt_password }
-    Notification { name, owner, kind, params, events, selector, failure; access }
-}
+include!(concat!(env!("OUT_DIR"), "/redacted.rs"));
 
 #[cfg(test)]
 mod tests {
@@ -61,6 +30,7 @@ mod tests {
             ),
             format!("{:?}", v1::SignIn { client_secret: CANARY.into(), ..Default::default() }),
             format!("{:?}", v1::Credential { adopt_password: CANARY.into(), ..Default::default() }),
+            format!("{:?}", v1::ConfirmRotationRequest { secret: CANARY.into(), ..Default::default() }),
             format!("{:?}", v1::IssueTokenResponse { token: CANARY.into(), ..Default::default() }),
             format!("{:?}", v1::RevealGrantResponse { password: CANARY.into(), ..Default::default() }),
             format!("{:?}", v1::IssueLeaseResponse { password: CANARY.into(), ..Default::default() }),

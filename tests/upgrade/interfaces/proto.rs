@@ -4,17 +4,20 @@ use std::fs;
 use std::path::Path;
 
 use protox::Compiler;
-use protox::prost_reflect::FieldDescriptor;
+use protox::prost_reflect::{DescriptorPool, FieldDescriptor};
 
 use super::Items;
 
-pub fn items(root: &Path) -> Items {
+pub fn descriptors(root: &Path) -> DescriptorPool {
     let include = root.join("proto");
     let files = fs::read_dir(include.join("revolve/v1")).unwrap().map(|entry| entry.unwrap().path());
     let mut compiler = Compiler::new([&include]).unwrap();
     compiler.open_files(files.filter(|path| path.extension().is_some_and(|it| it == "proto"))).unwrap();
-    let pool = compiler.descriptor_pool();
+    compiler.descriptor_pool()
+}
 
+pub fn items(root: &Path) -> Items {
+    let pool = descriptors(root);
     let mut items = Items::new();
     let mut add = |subject: &str, member: &str| {
         if let Some(subject) = subject.strip_prefix("revolve.") {

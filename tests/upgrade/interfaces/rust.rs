@@ -7,14 +7,22 @@
     reason = "the syntax tree has many variants that are irrelevant here"
 )]
 
+// The generator of the SDK's methods, which is applied here to the protos of the source tree that is being checked.
+#[allow(dead_code, reason = "the rest is used by the build script")]
+#[path = "../../../crates/api/build/annotation.rs"]
+mod annotation;
+#[path = "../../../crates/api/build/sdk.rs"]
+mod sdk;
+
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use proc_macro2::TokenStream;
 use quote::ToTokens;
 use syn::{FnArg, ImplItem, Item, ItemImpl, Signature, UseTree, Visibility};
 
-use super::{Items, macro_rules};
+use super::{Items, macro_rules, proto};
 
 /// The public crates, by library name and directory.
 const SDK_CRATES: [(&str, &str); 2] = [("client", "client"), ("revolve_client", "revolve-client")];
@@ -23,7 +31,7 @@ const API_MODULES: [&str; 2] = ["v1", "released"];
 const GENERATED: &str = "*";
 
 pub fn items(root: &Path) -> Items {
-    let mut sources = Sources::default();
+    let mut sources = Sources { root: root.to_owned(), modules: BTreeMap::new() };
     for (name, directory) in SDK_CRATES.into_iter().chain([("api", "api")]) {
         let directory = root.join("crates").join(directory).join("src");
         // Early releases lack some of the crates. A crate that is missing today loses all its items.
@@ -39,8 +47,8 @@ pub fn items(root: &Path) -> Items {
 }
 
 /// The items of each module by its path, with macros expanded.
-#[derive(Default)]
 struct Sources {
+    root: PathBuf,
     modules: BTreeMap<String, Vec<Item>>,
 }
 
@@ -57,8 +65,11 @@ impl Sources {
                 Item::Macro(item) => {
                     if let Some(name) = &item.ident {
                         macros.insert(name.to_string(), item.mac.tokens.clone());
-                    } else if let Some(definition) = macros.get(&short(&item.mac.path)) {
-                        let expansion = macro_rules::expand(definition.clone(), &item.mac.tokens);
+                        continue;
+                    }
+                    let (name, input) = self.resolve_callback(&item.mac);
+                    if let Some(definition) = macros.get(&name) {
+                        let expansion = macro_rules::expand(definition.clone(), &input);
                         pending.extend(syn::parse2::<syn::File>(expansion).unwrap().items.into_iter().rev());
                     }
                 }
@@ -76,6 +87,16 @@ impl Sources {
             loaded.push(item);
         }
         self.modules.insert(module.to_owned(), loaded);
+    }
+
+    /// Returns the name and the input of the macro that an invocation ends up calling.
+    fn resolve_callback(&self, invocation: &syn::Macro) -> (String, TokenStream) {
+        let name = short(&invocation.path);
+        if name != "for_each_sdk_method" {
+            return (name, invocation.tokens.clone());
+        }
+        let rpcs = annotation::admin_rpcs(&proto::descriptors(&self.root)).unwrap();
+        (invocation.tokens.to_string(), sdk::rows(&rpcs).parse().unwrap())
     }
 
     /// Adds everything that `module` exports, as seen under `public_path`.
@@ -292,6 +313,37 @@ fn a_removed_item_is_detected() {
             "revolve_client::Client: impl Clone",
             "revolve_client::Client: list(&Self)",
             "revolve_client::Client: ttl u64",
+        ]
+    );
+}
+
+#[test]
+fn a_removed_generated_method_is_detected() {
+    let sdk = "pub struct Client;
+        macro_rules! calls {
+            ($(#[$doc:meta] $effect:ident $name:ident = $rpc:ident: $request:ident -> $response:ty;)*) => {
+                impl Client { $(pub fn $name(&self, request: $request) -> $response {})* }
+            };
+        }
+        api::for_each_sdk_method!(calls);";
+    let admin = r#"syntax = "proto3"; package revolve.v1; import "revolve/v1/options.proto";
+        message Token {}
+        service AdminService {
+            // Returns a token.
+            rpc GetToken(Token) returns (Token) { option (call) = { sdk_name: "token" }; }
+            // Streams tokens.
+            rpc WatchTokens(Token) returns (stream Token);
+        }"#;
+    let files = [
+        ("crates/revolve-client/src/lib.rs", sdk),
+        ("proto/revolve/v1/admin.proto", admin),
+        ("proto/revolve/v1/options.proto", include_str!("../../../proto/revolve/v1/options.proto")),
+    ];
+    assert_eq!(
+        super::lost_by_removing(&[r#"sdk_name: "token""#, "stream "], &files, items),
+        [
+            "revolve_client::Client: token(&Self, Token)->Token",
+            "revolve_client::Client: watch_tokens(&Self, Token)->Streaming<Token>",
         ]
     );
 }

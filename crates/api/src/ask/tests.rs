@@ -52,13 +52,16 @@ fn a_revocation_needs_exactly_one_subject() {
 fn a_body_takes_ttl_and_its_alias() {
     for name in ["ttl", "lasts"] {
         let waiver = json!({ "name": "edge", "reason": "drill", name: "1s" });
-        assert_eq!(to_message::<Waiver, v1::WaiveReceiptRequest>(waiver).unwrap().lasts_ms, 1000);
+        assert_eq!(to_message::<WaiveReceiptInput, v1::WaiveReceiptRequest>(waiver).unwrap().lasts_ms, 1000);
         let task = json!({ "name": "report", "steps": [], name: "1s" });
-        assert_eq!(to_message::<TaskWanted, v1::StartTaskRequest>(task).unwrap().lasts_ms, 1000);
+        assert_eq!(to_message::<StartTaskInput, v1::StartTaskRequest>(task).unwrap().lasts_ms, 1000);
     }
     for name in ["ttl", "duration"] {
         let grant = json!({ "target": "db", "role": "dba", "ticket": "t", "reason": "drill", name: "1s" });
-        assert_eq!(to_message::<GrantWanted, v1::RequestGrantRequest>(grant).unwrap().duration_ms, 1000);
+        assert_eq!(
+            to_message::<RequestGrantInput, v1::RequestGrantRequest>(grant).unwrap().duration_ms,
+            1000
+        );
     }
 }
 

@@ -1,4 +1,4 @@
-//! The table of actions and the roles that may perform them. Everything else is refused.
+//! The actions and the roles that may perform them, generated from `Permission` in `admin.proto`.
 
 use model::{access::token::Role, refusal::Code};
 
@@ -25,70 +25,7 @@ macro_rules! actions {
     };
 }
 
-actions! {
-    Apply = "resource.apply": Admin Operator;
-    Remove = "resource.remove": Admin Operator;
-    /// Inspects a target, using its administrative login.
-    Check = "target.check": Admin Operator;
-    TestNotification = "notification.test": Admin Operator;
-    Read = "state.read": Admin Operator Approver Auditor;
-    ControlSchedule = "schedule.steer": Admin Operator;
-    ControlRotation = "rotation.steer": Admin Operator;
-    Revoke = "revocation.create": Admin Operator;
-    WaiveReceipt = "feed.waive": Admin Operator;
-    ReplayConsumer = "consumer.replay": Admin Operator;
-    RequestGrant = "breakglass.request": Admin Operator Approver;
-    /// The model refuses to let anyone decide on their own grant.
-    DecideGrant = "breakglass.decide": Admin Approver;
-    EndGrant = "breakglass.end": Admin Operator Approver;
-    /// Also allows listing approval requests with their arguments.
-    DecideApproval = "approval.decide": Admin Approver;
-    /// A workload gets leases only for its own identity.
-    Lease = "lease.issue": Admin Workload;
-    EndLease = "lease.end": Admin Operator Workload;
-    /// A workload can declare tasks only for identities that name it in `tasksFrom`.
-    DeclareTask = "task.declare": Admin Operator Workload;
-    /// A workload reads only the receipts of its own identity.
-    ReadTaskReceipt = "task.receipt": Admin Operator Approver Auditor Workload;
-    RunJob = "job.start": Consumer;
-    /// A consumer ends and lists only its own jobs.
-    EndJob = "job.end": Admin Operator Consumer;
-    ListJobs = "job.list": Admin Operator Approver Auditor Consumer;
-    /// Covers identity locks, reviews and risks, departing owners, and findings.
-    ManageIdentity = "identity.manage": Admin Operator;
-    /// No role has it: the caller presents an ID token.
-    SignIn = "sign-in":;
-    CollectDebug = "debug.collect": Admin;
-    ChangeCluster = "cluster.change": Admin;
-    ManageKeys = "key.manage": Admin;
-    /// No role has it: a new node proves that it knows a join token or the root key.
-    AdmitNode = "node.admit":;
-    /// No role has it: the caller proves that it knows the root key.
-    RecoverAdmin = "token.recover":;
-    SaveBackup = "cluster.snapshot": Admin Backup;
-    ConfirmRestore = "cluster.restore.confirm": Admin;
-    ReadLedger = "ledger.read": Admin Auditor Backup;
-    ManageTokens = "token.manage": Admin;
-    ListTokens = "token.list": Admin Auditor;
-    ManageCertificates = "certificate.manage": Admin;
-    ListCertificates = "certificate.list": Admin Auditor;
-    ReadAudit = "audit.read": Admin Auditor;
-    RenewCertificate = "certificate.renew": Admin Operator Approver Auditor Consumer Workload Backup Worker;
-    /// Lets a remote worker enroll and serve the calls for the network that its token names.
-    ServeNetwork = "worker.serve": Worker;
-    /// Only for a consumer that is declared as a gate.
-    RunGate = "gate.run": Consumer;
-    RenewToken = "token.renew": Consumer Workload;
-    /// A consumer reads only the credentials that its subscription covers.
-    ReadSecret = "secret.read": Admin Consumer;
-    WatchOwnFeed = "feed.watch": Consumer;
-    WatchAnyFeed = "feed.observe": Admin Operator Auditor;
-    Acknowledge = "feed.acknowledge": Consumer;
-    /// A consumer manages only its own Shared Signals Framework stream.
-    ManageStream = "stream.manage": Consumer;
-    /// A consumer reads only the credentials that its subscription covers.
-    ReadStatusList = "status-list.read": Admin Operator Approver Auditor Consumer;
-}
+api::for_each_permission!(actions);
 
 pub(crate) fn check_role(role: Role, action: Action) -> Result<(), CallError> {
     if action.roles().contains(&role) {

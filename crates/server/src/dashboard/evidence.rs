@@ -87,8 +87,9 @@ pub(super) async fn show(request: PageRequest) -> Page {
             return again(&request, StatusCode::NOT_FOUND, &message);
         }
     };
-    let chain =
-        admin::audit::verify(&call, v1::VerifyAuditRequest {}).await.map_err(|error| call.refuse(&error))?;
+    let chain = admin::audit::verify_audit(&call, v1::VerifyAuditRequest {})
+        .await
+        .map_err(|error| call.refuse(&error))?;
     let gather = move |state: &State, index: &AuditIndex| {
         let findings = admin::finding::current(&call, state, finding::Kind::ALL);
         let mut evidence = Evidence::new(sources(state, identity, findings, chain, now)?, from, now);

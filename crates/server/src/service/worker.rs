@@ -202,7 +202,7 @@ async fn issue_certificate(
         return Ok(String::new());
     }
     let request = v1::IssueCertificateRequest { name: name.to_string(), request_pem, ttl_ms: ttl.0 };
-    Ok(certificate::issue(call, request).await?.certificate_pem)
+    Ok(certificate::issue_certificate(call, request).await?.certificate_pem)
 }
 
 async fn list(call: &Call) -> Result<v1::ListWorkersResponse, CallError> {

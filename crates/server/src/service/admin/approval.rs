@@ -6,7 +6,7 @@ use model::command::{ApproveCall, Command, DenyCall};
 use super::page;
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn list(
+pub(super) async fn list_approvals(
     call: &Call,
     request: v1::ListApprovalsRequest,
 ) -> Result<v1::ListApprovalsResponse, CallError> {
@@ -22,7 +22,7 @@ pub(super) async fn list(
     Ok(v1::ListApprovalsResponse { approvals: page.rows, next_page_token: page.next })
 }
 
-pub(super) async fn approve(
+pub(super) async fn approve_call(
     call: &Call,
     request: v1::ApproveCallRequest,
 ) -> Result<v1::ApproveCallResponse, CallError> {
@@ -31,7 +31,7 @@ pub(super) async fn approve(
     Ok(v1::ApproveCallResponse {})
 }
 
-pub(super) async fn deny(
+pub(super) async fn deny_call(
     call: &Call,
     request: v1::DenyCallRequest,
 ) -> Result<v1::DenyCallResponse, CallError> {

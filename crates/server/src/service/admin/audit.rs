@@ -14,7 +14,7 @@ use crate::{
 
 const BATCH: usize = 256;
 
-pub(super) async fn watch(
+pub(super) async fn watch_audit(
     call: Arc<Call>,
     request: v1::WatchAuditRequest,
     sender: Arc<StreamSender<v1::WatchAuditResponse>>,
@@ -36,7 +36,7 @@ pub(super) async fn watch(
     Ok(())
 }
 
-pub(crate) async fn verify(
+pub(crate) async fn verify_audit(
     call: &Call,
     _: v1::VerifyAuditRequest,
 ) -> Result<v1::VerifyAuditResponse, CallError> {

@@ -27,7 +27,7 @@ const NAME_BYTES: usize = 8;
 
 type Responses = StreamSender<v1::SaveSnapshotResponse>;
 
-pub(super) async fn confirm(
+pub(super) async fn confirm_restore(
     call: &Call,
     request: v1::ConfirmRestoreRequest,
 ) -> Result<v1::ConfirmRestoreResponse, CallError> {
@@ -37,7 +37,7 @@ pub(super) async fn confirm(
 }
 
 /// Records the request in the audit log, then streams the resulting state.
-pub(super) async fn save(
+pub(super) async fn save_snapshot(
     call: Arc<Call>,
     request: v1::SaveSnapshotRequest,
     sender: Arc<Responses>,

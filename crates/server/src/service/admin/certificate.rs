@@ -21,7 +21,7 @@ const LIFETIME: Span = Span::days(90);
 const LIFETIME_MAX: Span = Span::days(398);
 const REQUEST_BYTES: usize = 16 * 1_024;
 
-pub(crate) async fn issue(
+pub(crate) async fn issue_certificate(
     call: &Call,
     request: v1::IssueCertificateRequest,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
@@ -36,7 +36,7 @@ pub(crate) async fn issue(
 }
 
 /// Issues a certificate with the same name and lifetime as the one that the caller presented, which stays valid.
-pub(super) async fn renew(
+pub(super) async fn renew_certificate(
     call: &Call,
     request: v1::RenewCertificateRequest,
 ) -> Result<v1::IssueCertificateResponse, CallError> {
@@ -54,7 +54,7 @@ pub(super) async fn renew(
 }
 
 #[allow(clippy::unused_async, reason = "all handlers have the same signature")]
-pub(super) async fn authorities(
+pub(super) async fn get_authorities(
     call: &Call,
     _: v1::GetAuthoritiesRequest,
 ) -> Result<v1::GetAuthoritiesResponse, CallError> {
@@ -96,7 +96,7 @@ async fn sign(
     })
 }
 
-pub(super) async fn list(
+pub(super) async fn list_certificates(
     call: &Call,
     request: v1::ListCertificatesRequest,
 ) -> Result<v1::ListCertificatesResponse, CallError> {
@@ -116,7 +116,7 @@ pub(super) async fn list(
     Ok(v1::ListCertificatesResponse { certificates: page.rows, next_page_token: page.next })
 }
 
-pub(super) async fn revoke(
+pub(super) async fn revoke_certificate(
     call: &Call,
     request: v1::RevokeCertificateRequest,
 ) -> Result<v1::RevokeCertificateResponse, CallError> {

@@ -15,7 +15,10 @@ use crate::{
 
 /// Uses only local information, so that it works without a leader.
 #[allow(clippy::unused_async, reason = "all handlers have the same signature")]
-pub(super) async fn get(call: &Call, _: v1::GetClusterRequest) -> Result<v1::GetClusterResponse, CallError> {
+pub(super) async fn get_cluster(
+    call: &Call,
+    _: v1::GetClusterRequest,
+) -> Result<v1::GetClusterResponse, CallError> {
     let state = call.context.consensus.local();
     let view = call.context.consensus.view();
     let awaited: Vec<v1::Member> = admitted_nodes(&state, &view).collect();
@@ -93,7 +96,7 @@ fn admitted_nodes<'a>(state: &'a State, view: &ClusterView) -> impl Iterator<Ite
     })
 }
 
-pub(super) async fn promote(
+pub(super) async fn promote_node(
     call: &Call,
     request: v1::PromoteNodeRequest,
 ) -> Result<v1::PromoteNodeResponse, CallError> {
@@ -104,7 +107,7 @@ pub(super) async fn promote(
 
 /// First checks that the cluster can continue without the node. Once the removal is committed, the leader completes it
 /// even if this call is cancelled.
-pub(super) async fn remove(
+pub(super) async fn remove_node(
     call: &Call,
     request: v1::RemoveNodeRequest,
 ) -> Result<v1::RemoveNodeResponse, CallError> {

@@ -5,7 +5,7 @@ use model::command::ReplayConsumer;
 
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn replay(
+pub(super) async fn replay_consumer(
     call: &Call,
     request: v1::ReplayConsumerRequest,
 ) -> Result<v1::ReplayConsumerResponse, CallError> {

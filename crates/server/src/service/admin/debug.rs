@@ -23,7 +23,7 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The timeout for the audit record. A node without a leader still responds.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn collect(
+pub(super) async fn collect_debug(
     call: Arc<Call>,
     request: v1::CollectDebugRequest,
     sender: Arc<StreamSender<v1::CollectDebugResponse>>,

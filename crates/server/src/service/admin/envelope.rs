@@ -25,7 +25,7 @@ use crate::{
 
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 
-pub(super) async fn seal(
+pub(super) async fn seal_envelope(
     call: &Call,
     request: v1::SealEnvelopeRequest,
 ) -> Result<v1::SealEnvelopeResponse, CallError> {
@@ -72,7 +72,7 @@ async fn holder(wire: &v1::EnvelopeHolder) -> Result<Holder, CallError> {
 }
 
 /// Encrypts on the node, so that the password never reaches the caller.
-pub(super) async fn print(
+pub(super) async fn print_envelope(
     call: &Call,
     request: v1::PrintEnvelopeRequest,
 ) -> Result<v1::PrintEnvelopeResponse, CallError> {
@@ -86,7 +86,7 @@ pub(super) async fn print(
     Ok(v1::PrintEnvelopeResponse { text })
 }
 
-pub(super) async fn drill(
+pub(super) async fn drill_envelope(
     call: &Call,
     request: v1::DrillEnvelopeRequest,
 ) -> Result<v1::DrillEnvelopeResponse, CallError> {

@@ -18,7 +18,7 @@ use crate::{
     service::{call::Call, pace::aside},
 };
 
-pub(super) async fn list(
+pub(super) async fn list_findings(
     call: &Call,
     request: v1::ListFindingsRequest,
 ) -> Result<v1::ListFindingsResponse, CallError> {
@@ -30,7 +30,7 @@ pub(super) async fn list(
     Ok(v1::ListFindingsResponse { findings: current(call, &state, kinds) })
 }
 
-pub(super) async fn close(
+pub(super) async fn close_finding(
     call: &Call,
     request: v1::CloseFindingRequest,
 ) -> Result<v1::CloseFindingResponse, CallError> {

@@ -15,7 +15,7 @@ use secrecy::ExposeSecret as _;
 use super::{page, secret::connection};
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn request(
+pub(super) async fn request_grant(
     call: &Call,
     request: v1::RequestGrantRequest,
 ) -> Result<v1::RequestGrantResponse, CallError> {
@@ -25,7 +25,7 @@ pub(super) async fn request(
     Ok(v1::RequestGrantResponse { id: id.to_string() })
 }
 
-pub(super) async fn approve(
+pub(super) async fn approve_grant(
     call: &Call,
     request: v1::ApproveGrantRequest,
 ) -> Result<v1::ApproveGrantResponse, CallError> {
@@ -33,7 +33,7 @@ pub(super) async fn approve(
     Ok(v1::ApproveGrantResponse {})
 }
 
-pub(super) async fn deny(
+pub(super) async fn deny_grant(
     call: &Call,
     request: v1::DenyGrantRequest,
 ) -> Result<v1::DenyGrantResponse, CallError> {
@@ -41,7 +41,7 @@ pub(super) async fn deny(
     Ok(v1::DenyGrantResponse {})
 }
 
-pub(super) async fn end(
+pub(super) async fn end_grant(
     call: &Call,
     request: v1::EndGrantRequest,
 ) -> Result<v1::EndGrantResponse, CallError> {
@@ -49,7 +49,7 @@ pub(super) async fn end(
     Ok(v1::EndGrantResponse {})
 }
 
-pub(super) async fn review(
+pub(super) async fn review_grant(
     call: &Call,
     request: v1::ReviewGrantRequest,
 ) -> Result<v1::ReviewGrantResponse, CallError> {
@@ -59,7 +59,7 @@ pub(super) async fn review(
 
 /// Returns the secret once. It is unsealed before the command is proposed, so that a failure to unseal does not use up
 /// the single reveal.
-pub(super) async fn reveal(
+pub(super) async fn reveal_grant(
     call: &Call,
     request: v1::RevealGrantRequest,
 ) -> Result<v1::RevealGrantResponse, CallError> {
@@ -84,7 +84,7 @@ pub(super) async fn reveal(
     })
 }
 
-pub(super) async fn get(
+pub(super) async fn get_grant(
     call: &Call,
     request: v1::GetGrantRequest,
 ) -> Result<v1::GetGrantResponse, CallError> {
@@ -93,7 +93,7 @@ pub(super) async fn get(
     Ok(v1::GetGrantResponse { grant: Some(find(&state, id)?.into()) })
 }
 
-pub(super) async fn list(
+pub(super) async fn list_grants(
     call: &Call,
     request: v1::ListGrantsRequest,
 ) -> Result<v1::ListGrantsResponse, CallError> {

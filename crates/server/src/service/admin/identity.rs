@@ -10,7 +10,7 @@ use model::{
 
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn lock(
+pub(super) async fn lock_identity(
     call: &Call,
     request: v1::LockIdentityRequest,
 ) -> Result<v1::LockIdentityResponse, CallError> {
@@ -23,7 +23,7 @@ pub(super) async fn lock(
     Ok(v1::LockIdentityResponse { id: id.to_string(), revisions })
 }
 
-pub(super) async fn unlock(
+pub(super) async fn unlock_identity(
     call: &Call,
     request: v1::UnlockIdentityRequest,
 ) -> Result<v1::UnlockIdentityResponse, CallError> {
@@ -32,7 +32,7 @@ pub(super) async fn unlock(
     Ok(v1::UnlockIdentityResponse {})
 }
 
-pub(super) async fn review(
+pub(super) async fn review_identity(
     call: &Call,
     request: v1::ReviewIdentityRequest,
 ) -> Result<v1::ReviewIdentityResponse, CallError> {

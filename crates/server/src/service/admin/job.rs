@@ -13,7 +13,7 @@ use model::{
 use super::page;
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn start(
+pub(super) async fn start_job(
     call: &Call,
     request: v1::StartJobRequest,
 ) -> Result<v1::StartJobResponse, CallError> {
@@ -29,7 +29,7 @@ pub(super) async fn start(
     Ok(v1::StartJobResponse { job: Some(committed(call, credential, &name)?) })
 }
 
-pub(super) async fn renew(
+pub(super) async fn renew_job(
     call: &Call,
     request: v1::RenewJobRequest,
 ) -> Result<v1::RenewJobResponse, CallError> {
@@ -39,7 +39,10 @@ pub(super) async fn renew(
     Ok(v1::RenewJobResponse { job: Some(committed(call, credential, &name)?) })
 }
 
-pub(super) async fn end(call: &Call, request: v1::EndJobRequest) -> Result<v1::EndJobResponse, CallError> {
+pub(super) async fn end_job(
+    call: &Call,
+    request: v1::EndJobRequest,
+) -> Result<v1::EndJobResponse, CallError> {
     let (credential, name) = named(call, &request.credential, &request.name)?;
     let consumer = call.caller.consumer.clone();
     call.propose(EndJob { credential, name, consumer, reason: request.reason }).await?;
@@ -47,7 +50,7 @@ pub(super) async fn end(call: &Call, request: v1::EndJobRequest) -> Result<v1::E
 }
 
 /// A consumer sees only its own jobs.
-pub(super) async fn list(
+pub(super) async fn list_jobs(
     call: &Call,
     request: v1::ListJobsRequest,
 ) -> Result<v1::ListJobsResponse, CallError> {

@@ -13,7 +13,7 @@ use crate::{error::CallError, join::JoinToken, service::call::Call};
 
 const TTL: Span = Span::hours(1);
 
-pub(super) async fn create(
+pub(super) async fn create_join_token(
     call: &Call,
     request: v1::CreateJoinTokenRequest,
 ) -> Result<v1::CreateJoinTokenResponse, CallError> {
@@ -36,7 +36,7 @@ fn random_name() -> Result<JoinTokenName, FieldError> {
     api::parse("name", &format!("join-{number:016x}"))
 }
 
-pub(super) async fn list(
+pub(super) async fn list_join_tokens(
     call: &Call,
     _: v1::ListJoinTokensRequest,
 ) -> Result<v1::ListJoinTokensResponse, CallError> {
@@ -44,7 +44,7 @@ pub(super) async fn list(
     Ok(v1::ListJoinTokensResponse { tokens: state.join_tokens().values().map(v1::JoinToken::from).collect() })
 }
 
-pub(super) async fn revoke(
+pub(super) async fn revoke_join_token(
     call: &Call,
     request: v1::RevokeJoinTokenRequest,
 ) -> Result<v1::RevokeJoinTokenResponse, CallError> {

@@ -13,7 +13,7 @@ use model::{
 
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn status(
+pub(super) async fn get_key_status(
     call: &Call,
     _: v1::GetKeyStatusRequest,
 ) -> Result<v1::GetKeyStatusResponse, CallError> {
@@ -48,7 +48,7 @@ pub(super) async fn status(
 }
 
 /// The old key still unseals existing secrets. The leader reseals them, and then destroys the old key.
-pub(super) async fn rotate_data(
+pub(super) async fn rotate_data_key(
     call: &Call,
     request: v1::RotateDataKeyRequest,
 ) -> Result<v1::RotateDataKeyResponse, CallError> {
@@ -62,7 +62,7 @@ pub(super) async fn rotate_data(
 }
 
 /// Rewraps the data keys with the new root key, which all nodes must hold in addition to the active one.
-pub(super) async fn rotate_root(
+pub(super) async fn rotate_root_key(
     call: &Call,
     request: v1::RotateRootKeyRequest,
 ) -> Result<v1::RotateRootKeyResponse, CallError> {
@@ -76,7 +76,7 @@ pub(super) async fn rotate_root(
     Ok(v1::RotateRootKeyResponse { id, former })
 }
 
-pub(super) async fn rotate_signing(
+pub(super) async fn rotate_signing_key(
     call: &Call,
     request: v1::RotateSigningKeyRequest,
 ) -> Result<v1::RotateSigningKeyResponse, CallError> {
@@ -88,7 +88,7 @@ pub(super) async fn rotate_signing(
     Ok(v1::RotateSigningKeyResponse { id, signs_from_ms: signs_from.0 })
 }
 
-pub(super) async fn finish_root(
+pub(super) async fn finish_root_key(
     call: &Call,
     request: v1::FinishRootKeyRequest,
 ) -> Result<v1::FinishRootKeyResponse, CallError> {

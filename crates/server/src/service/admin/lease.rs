@@ -26,7 +26,7 @@ use crate::{error::CallError, service::call::Call};
 /// How long a target may take to create a login or update its expiry. Clients wait ten seconds.
 const READY_WITHIN: Duration = Duration::from_secs(9);
 
-pub(super) async fn issue(
+pub(super) async fn issue_lease(
     call: &Call,
     mut request: v1::IssueLeaseRequest,
 ) -> Result<v1::IssueLeaseResponse, CallError> {
@@ -95,7 +95,7 @@ pub(crate) async fn lend(call: &Call, command: IssueLease) -> Result<v1::IssueLe
     })
 }
 
-pub(super) async fn renew(
+pub(super) async fn renew_lease(
     call: &Call,
     request: v1::RenewLeaseRequest,
 ) -> Result<v1::RenewLeaseResponse, CallError> {
@@ -108,7 +108,7 @@ pub(super) async fn renew(
     Ok(v1::RenewLeaseResponse { expires_ms: grant.expires.map_or(0, |at| at.0) })
 }
 
-pub(super) async fn end(
+pub(super) async fn end_leases(
     call: &Call,
     mut request: v1::EndLeasesRequest,
 ) -> Result<v1::EndLeasesResponse, CallError> {
@@ -165,7 +165,7 @@ fn check_meant(state: &State, command: &EndLeases) -> Result<(), CallError> {
     ))
 }
 
-pub(super) async fn list(
+pub(super) async fn list_leases(
     call: &Call,
     request: v1::ListLeasesRequest,
 ) -> Result<v1::ListLeasesResponse, CallError> {

@@ -16,7 +16,10 @@ use crate::{
 /// How many bytes of entries are read at a time.
 const BATCH_BYTES: usize = 256 * 1024;
 
-pub(super) async fn head(call: &Call, _: v1::GetLedgerRequest) -> Result<v1::GetLedgerResponse, CallError> {
+pub(super) async fn get_ledger(
+    call: &Call,
+    _: v1::GetLedgerRequest,
+) -> Result<v1::GetLedgerResponse, CallError> {
     let state = call.current_state().await?;
     let head = state.ledger_head();
     Ok(v1::GetLedgerResponse {
@@ -27,7 +30,7 @@ pub(super) async fn head(call: &Call, _: v1::GetLedgerRequest) -> Result<v1::Get
     })
 }
 
-pub(super) async fn watch(
+pub(super) async fn watch_ledger(
     call: Arc<Call>,
     request: v1::WatchLedgerRequest,
     sender: Arc<StreamSender<v1::WatchLedgerResponse>>,

@@ -12,7 +12,7 @@ use crate::{error::CallError, reconcile::notifications::delivery, service::call:
 /// Time limit for one message, because the caller waits for it.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
-pub(super) async fn test(
+pub(super) async fn test_notification(
     call: &Call,
     request: v1::TestNotificationRequest,
 ) -> Result<v1::TestNotificationResponse, CallError> {

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-pub(super) async fn simulate(
+pub(super) async fn simulate_policies(
     call: &Call,
     request: v1::SimulatePoliciesRequest,
 ) -> Result<v1::SimulatePoliciesResponse, CallError> {

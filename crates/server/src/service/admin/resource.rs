@@ -10,7 +10,7 @@ use model::{
 use super::page;
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn get(
+pub(super) async fn get_resource(
     call: &Call,
     request: v1::GetResourceRequest,
 ) -> Result<v1::GetResourceResponse, CallError> {
@@ -22,7 +22,7 @@ pub(super) async fn get(
     Ok(v1::GetResourceResponse { resource: Some(resource) })
 }
 
-pub(super) async fn list(
+pub(super) async fn list_resources(
     call: &Call,
     request: v1::ListResourcesRequest,
 ) -> Result<v1::ListResourcesResponse, CallError> {
@@ -32,7 +32,7 @@ pub(super) async fn list(
     Ok(v1::ListResourcesResponse { resources: page.rows, next_page_token: page.next })
 }
 
-pub(super) async fn remove(
+pub(super) async fn remove_resource(
     call: &Call,
     request: v1::RemoveResourceRequest,
 ) -> Result<v1::RemoveResourceResponse, CallError> {
@@ -48,7 +48,7 @@ pub(super) async fn remove(
     Ok(v1::RemoveResourceResponse {})
 }
 
-pub(super) async fn release(
+pub(super) async fn release_credential(
     call: &Call,
     request: v1::ReleaseCredentialRequest,
 ) -> Result<v1::ReleaseCredentialResponse, CallError> {

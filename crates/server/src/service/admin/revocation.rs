@@ -14,14 +14,14 @@ use model::{
 use super::page;
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn create(
+pub(super) async fn create_revocation(
     call: &Call,
     request: v1::CreateRevocationRequest,
 ) -> Result<v1::CreateRevocationResponse, CallError> {
     state(call, request.try_into()?).await
 }
 
-pub(super) async fn create_set(
+pub(super) async fn revoke_credentials(
     call: &Call,
     request: v1::RevokeCredentialsRequest,
 ) -> Result<v1::CreateRevocationResponse, CallError> {
@@ -36,7 +36,7 @@ async fn state(call: &Call, revoke: Revoke) -> Result<v1::CreateRevocationRespon
     Ok(v1::CreateRevocationResponse { id: id.to_string(), revisions })
 }
 
-pub(super) async fn list(
+pub(super) async fn list_revocations(
     call: &Call,
     request: v1::ListRevocationsRequest,
 ) -> Result<v1::ListRevocationsResponse, CallError> {
@@ -46,7 +46,7 @@ pub(super) async fn list(
     Ok(v1::ListRevocationsResponse { revocations: page.rows, next_page_token: page.next })
 }
 
-pub(super) async fn get(
+pub(super) async fn get_revocation(
     call: &Call,
     request: v1::GetRevocationRequest,
 ) -> Result<v1::GetRevocationResponse, CallError> {
@@ -61,7 +61,7 @@ pub(super) async fn get(
     })
 }
 
-pub(super) async fn lift(
+pub(super) async fn lift_revocation(
     call: &Call,
     request: v1::LiftRevocationRequest,
 ) -> Result<v1::LiftRevocationResponse, CallError> {
@@ -80,7 +80,7 @@ pub(super) async fn lift(
     }
 }
 
-pub(super) async fn waive(
+pub(super) async fn waive_receipt(
     call: &Call,
     request: v1::WaiveReceiptRequest,
 ) -> Result<v1::WaiveReceiptResponse, CallError> {

@@ -16,7 +16,7 @@ use workers::channel::webhook::SigningKey;
 use super::page;
 use crate::{error::CallError, service::call::Call};
 
-pub(super) async fn list(
+pub(super) async fn list_rotations(
     call: &Call,
     request: v1::ListRotationsRequest,
 ) -> Result<v1::ListRotationsResponse, CallError> {
@@ -34,7 +34,7 @@ pub(super) async fn list(
     Ok(v1::ListRotationsResponse { rotations: page.rows, next_page_token: page.next })
 }
 
-pub(super) async fn get(
+pub(super) async fn get_rotation(
     call: &Call,
     request: v1::GetRotationRequest,
 ) -> Result<v1::GetRotationResponse, CallError> {
@@ -48,7 +48,7 @@ pub(super) async fn get(
     Ok(v1::GetRotationResponse { rotation: Some(api::document::rotation::to_wire(&state, row)) })
 }
 
-pub(super) async fn abort(
+pub(super) async fn abort_rotation(
     call: &Call,
     request: v1::AbortRotationRequest,
 ) -> Result<v1::AbortRotationResponse, CallError> {
@@ -57,7 +57,7 @@ pub(super) async fn abort(
     Ok(v1::AbortRotationResponse {})
 }
 
-pub(super) async fn retry(
+pub(super) async fn retry_rotation(
     call: &Call,
     request: v1::RetryRotationRequest,
 ) -> Result<v1::RetryRotationResponse, CallError> {
@@ -66,7 +66,7 @@ pub(super) async fn retry(
     Ok(v1::RetryRotationResponse {})
 }
 
-pub(super) async fn confirm(
+pub(super) async fn confirm_rotation(
     call: &Call,
     request: v1::ConfirmRotationRequest,
 ) -> Result<v1::ConfirmRotationResponse, CallError> {

@@ -21,7 +21,7 @@ use crate::{error::CallError, service::call::Call, time_zones::ClusterTimeZones}
 const PREVIEW: u32 = 5;
 const PREVIEW_MAX: u32 = 100;
 
-pub(super) async fn pause(
+pub(super) async fn pause_schedule(
     call: &Call,
     request: v1::PauseScheduleRequest,
 ) -> Result<v1::PauseScheduleResponse, CallError> {
@@ -32,7 +32,7 @@ pub(super) async fn pause(
     Ok(v1::PauseScheduleResponse {})
 }
 
-pub(super) async fn resume(
+pub(super) async fn resume_schedule(
     call: &Call,
     request: v1::ResumeScheduleRequest,
 ) -> Result<v1::ResumeScheduleResponse, CallError> {
@@ -41,7 +41,7 @@ pub(super) async fn resume(
     Ok(v1::ResumeScheduleResponse {})
 }
 
-pub(super) async fn trigger(
+pub(super) async fn trigger_schedule(
     call: &Call,
     request: v1::TriggerScheduleRequest,
 ) -> Result<v1::TriggerScheduleResponse, CallError> {
@@ -51,7 +51,7 @@ pub(super) async fn trigger(
     Ok(v1::TriggerScheduleResponse { rotation: id.to_string() })
 }
 
-pub(super) async fn preview(
+pub(super) async fn preview_schedule(
     call: &Call,
     request: v1::PreviewScheduleRequest,
 ) -> Result<v1::PreviewScheduleResponse, CallError> {

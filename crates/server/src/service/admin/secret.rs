@@ -23,7 +23,7 @@ use secrecy::ExposeSecret as _;
 use crate::{auth::authenticator::Caller, error::CallError, reconcile::task, service::call::Call};
 
 /// Responds only after the read is recorded in the audit log.
-pub(super) async fn get(
+pub(super) async fn get_secret(
     call: &Call,
     request: v1::GetSecretRequest,
 ) -> Result<v1::GetSecretResponse, CallError> {

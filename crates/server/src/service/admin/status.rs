@@ -27,7 +27,10 @@ const ROWS: usize = 100;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Works without a leader, when the status is needed most.
-pub(super) async fn get(call: &Call, _: v1::GetStatusRequest) -> Result<v1::GetStatusResponse, CallError> {
+pub(super) async fn get_status(
+    call: &Call,
+    _: v1::GetStatusRequest,
+) -> Result<v1::GetStatusResponse, CallError> {
     let read = tokio::time::timeout(READ_TIMEOUT, call.context.shared_read.read()).await;
     let state = match read {
         Ok(Ok(complete)) => complete.state,

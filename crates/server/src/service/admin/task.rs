@@ -22,7 +22,7 @@ use crate::{error::CallError, service::call::Call};
 /// Marks an unverified name, so that policies on that name do not match.
 const UNPROVEN: &str = " (unproven)";
 
-pub(super) async fn start(
+pub(super) async fn start_task(
     call: &Call,
     mut request: v1::StartTaskRequest,
 ) -> Result<v1::StartTaskResponse, CallError> {
@@ -50,7 +50,7 @@ pub(super) async fn start(
     Ok(v1::StartTaskResponse {})
 }
 
-pub(super) async fn declare(
+pub(super) async fn declare_task(
     call: &Call,
     mut request: v1::DeclareTaskRequest,
 ) -> Result<v1::DeclareTaskResponse, CallError> {
@@ -71,7 +71,7 @@ fn prove_person(call: &Call, name: &mut String) {
 }
 
 /// Returns all logins of the step, or none.
-pub(super) async fn enter(
+pub(super) async fn enter_step(
     call: &Call,
     request: v1::EnterStepRequest,
 ) -> Result<v1::EnterStepResponse, CallError> {
@@ -118,7 +118,7 @@ fn wanted(task: &Task, step: &str, login: &TaskLogin) -> IssueLease {
     }
 }
 
-pub(super) async fn list(
+pub(super) async fn list_tasks(
     call: &Call,
     request: v1::ListTasksRequest,
 ) -> Result<v1::ListTasksResponse, CallError> {

@@ -15,7 +15,7 @@ use crate::{
 /// The maximum number of names or times listed in a refusal.
 const NAMED: usize = 5;
 
-pub(super) async fn get(
+pub(super) async fn get_task_receipt(
     call: &Call,
     mut request: v1::GetTaskReceiptRequest,
 ) -> Result<v1::GetTaskReceiptResponse, CallError> {
@@ -26,7 +26,7 @@ pub(super) async fn get(
     Ok(v1::GetTaskReceiptResponse { receipt: Some(signed(call, &state, &run)?), runs })
 }
 
-pub(super) async fn calls(
+pub(super) async fn get_task_calls(
     call: &Call,
     request: v1::GetTaskCallsRequest,
 ) -> Result<v1::GetTaskCallsResponse, CallError> {
@@ -38,7 +38,7 @@ pub(super) async fn calls(
     Ok(v1::GetTaskCallsResponse { runs, ..calls_of(&state, &run) })
 }
 
-pub(super) async fn list(
+pub(super) async fn list_task_receipts(
     call: &Call,
     mut request: v1::ListTaskReceiptsRequest,
 ) -> Result<v1::ListTaskReceiptsResponse, CallError> {

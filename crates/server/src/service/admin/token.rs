@@ -21,7 +21,7 @@ use crate::{
     service::call::Call,
 };
 
-pub(super) async fn issue(
+pub(super) async fn issue_token(
     call: &Call,
     request: v1::IssueTokenRequest,
 ) -> Result<v1::IssueTokenResponse, CallError> {
@@ -76,7 +76,7 @@ fn lifetime(level: Level, requested: Span, reason: &str) -> (Option<Span>, Terms
 }
 
 /// Extends the caller's own token when it is about to expire.
-pub(super) async fn renew(
+pub(super) async fn renew_token(
     call: &Call,
     _: v1::RenewTokenRequest,
 ) -> Result<v1::RenewTokenResponse, CallError> {
@@ -91,7 +91,7 @@ pub(super) async fn renew(
     Ok(v1::RenewTokenResponse { expires_ms: expiry(&*call.current_state().await?).map_or(0, |at| at.0) })
 }
 
-pub(super) async fn list(
+pub(super) async fn list_tokens(
     call: &Call,
     request: v1::ListTokensRequest,
 ) -> Result<v1::ListTokensResponse, CallError> {
@@ -101,7 +101,7 @@ pub(super) async fn list(
     Ok(v1::ListTokensResponse { tokens: page.rows, next_page_token: page.next })
 }
 
-pub(super) async fn revoke(
+pub(super) async fn revoke_token(
     call: &Call,
     request: v1::RevokeTokenRequest,
 ) -> Result<v1::RevokeTokenResponse, CallError> {

@@ -17,7 +17,7 @@ use crate::{
 /// The maximum number of templates and credentials in one response.
 const LISTED: usize = 100;
 
-pub(super) async fn reach(
+pub(super) async fn get_reach(
     call: &Call,
     request: v1::GetReachRequest,
 ) -> Result<v1::GetReachResponse, CallError> {
@@ -46,7 +46,7 @@ pub(super) async fn reach(
     })
 }
 
-pub(super) async fn suggest(
+pub(super) async fn suggest_template(
     call: &Call,
     request: v1::SuggestTemplateRequest,
 ) -> Result<v1::SuggestTemplateResponse, CallError> {

@@ -6,6 +6,7 @@ use api::{
     FieldError,
     ask::{Acknowledgement, Ask, FeedPlace, InstanceDeparture},
     document::{AcknowledgeResult, Event, FeedMessage, FeedPage, Heartbeat, Snapshot, Start, Timestamp},
+    endpoint::Endpoint,
     v1,
 };
 use axum::{
@@ -14,7 +15,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures::{StreamExt as _, future::BoxFuture};
-use model::time::Time;
+use model::{refusal::Code, time::Time};
 use schemars::{JsonSchema as _, SchemaGenerator};
 use serde::Serialize;
 use tonic::{Request, Status, metadata::MetadataValue};
@@ -47,41 +48,52 @@ const WAIT: Duration = Duration::from_secs(60);
 const RECONNECT: &str = "retry: 1000\n\n";
 
 pub(super) fn operations() -> [Operation; 4] {
+    let summary = "Reads a consumer's next events; `accept: text/event-stream` streams them";
+    let read_feed = Endpoint::new("read_feed", Method::GET, FEED, summary)
+        .with_errors(&[Code::UnknownConsumer, Code::UnknownRevision])
+        .committing()
+        .using_keys();
+    let summary = "Gets a snapshot to resynchronize a consumer; `accept: application/jwt` signs it";
+    let get_feed_snapshot = Endpoint::new("get_feed_snapshot", Method::GET, SNAPSHOT, summary)
+        .with_errors(&[Code::UnknownConsumer])
+        .committing()
+        .using_keys();
+    let summary = "Acknowledges events; returns once a quorum has stored the acknowledgement";
+    let acknowledge_events = Endpoint::new("acknowledge_events", Method::POST, ACKNOWLEDGEMENTS, summary)
+        .with_errors(&[
+            Code::UnknownConsumer,
+            Code::InvalidRange,
+            Code::UnknownRevision,
+            Code::NeverDelivered,
+            Code::NotSubscribed,
+            Code::TextRequired,
+        ])
+        .committing();
+    let summary = "Reports that an instance has shut down cleanly, so that rotations stop waiting for it";
+    let leave_feed = Endpoint::new("leave_feed", Method::POST, LEAVE, summary)
+        .with_errors(&[Code::UnknownConsumer, Code::TextRequired])
+        .committing();
     [
         Operation {
-            name: "read_feed".to_owned(),
-            method: Method::GET,
-            path: FEED.to_owned(),
-            about: "Read a consumer's next events; `accept: text/event-stream` streams them".to_owned(),
+            endpoint: read_feed,
             asks: FeedPlace::json_schema,
             answers: Answers::Document(SchemaGenerator::subschema_for::<FeedPage>),
             run: Arc::new(|context, raw| answering(read(context, raw))),
         },
         Operation {
-            name: "get_feed_snapshot".to_owned(),
-            method: Method::GET,
-            path: SNAPSHOT.to_owned(),
-            about: "Get a snapshot to resynchronize a consumer; `accept: application/jwt` signs it"
-                .to_owned(),
+            endpoint: get_feed_snapshot,
             asks: FeedPlace::json_schema,
             answers: Answers::Document(SchemaGenerator::subschema_for::<Start>),
             run: Arc::new(|context, raw| answering(start(context, raw))),
         },
         Operation {
-            name: "acknowledge_events".to_owned(),
-            method: Method::POST,
-            path: ACKNOWLEDGEMENTS.to_owned(),
-            about: "Acknowledge events; returns once a quorum has stored the acknowledgement".to_owned(),
+            endpoint: acknowledge_events,
             asks: Acknowledgement::json_schema,
             answers: Answers::Document(SchemaGenerator::subschema_for::<AcknowledgeResult>),
             run: Arc::new(|context, raw| answering(acknowledge(context, raw))),
         },
         Operation {
-            name: "leave_feed".to_owned(),
-            method: Method::POST,
-            path: LEAVE.to_owned(),
-            about: "Report that an instance has shut down cleanly, so that rotations stop waiting for it"
-                .to_owned(),
+            endpoint: leave_feed,
             asks: InstanceDeparture::json_schema,
             answers: Answers::Nothing,
             run: Arc::new(|context, raw| answering(leave(context, raw))),

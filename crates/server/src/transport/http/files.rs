@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use api::{
-    ask::WithReason,
+    ask::{CollectDebugInput, SaveSnapshotInput},
     document::{DebugFile, Page},
-    v1,
+    endpoint, v1,
 };
 use axum::{
     body::Body,
-    http::{HeaderValue, Method, header},
+    http::{HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -32,22 +32,15 @@ pub(super) const BYTES: &str = "application/octet-stream";
 const DEBUG_BYTES: usize = 64 << 20;
 
 pub(super) fn operations() -> [Operation; 2] {
-    let about = "Download an encrypted backup, as `revolve cluster snapshot save` writes it";
     [
         Operation {
-            name: "save_snapshot".to_owned(),
-            method: Method::POST,
-            path: "/v1/cluster/snapshot".to_owned(),
-            about: about.to_owned(),
-            asks: WithReason::json_schema,
+            endpoint: endpoint::save_snapshot(),
+            asks: SaveSnapshotInput::json_schema,
             answers: Answers::File,
             run: Arc::new(|context, raw| answering(save(context, raw))),
         },
-        Operation::new::<WithReason, _, _, _, _>(
-            "collect_debug",
-            Method::POST,
-            "/v1/cluster/debug",
-            "Collect this node's debug bundle, without secrets",
+        Operation::new::<CollectDebugInput, _, _, _, _>(
+            endpoint::collect_debug(),
             |service: admin::Service, request| async move { collect(service, request).await },
             |files| files,
         ),
@@ -56,7 +49,7 @@ pub(super) fn operations() -> [Operation; 2] {
 
 /// Streams a backup. A failure partway through aborts the response, which every client detects.
 async fn save(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
-    let request = raw.request::<WithReason, v1::SaveSnapshotRequest>().await?;
+    let request = raw.request::<SaveSnapshotInput, v1::SaveSnapshotRequest>().await?;
     let mut parts = admin::Service::new(context).save_snapshot(request).await?.into_inner();
     // An immediate refusal becomes a problem document, not a truncated file.
     let first = parts.next().await.transpose()?;

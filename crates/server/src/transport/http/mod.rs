@@ -65,18 +65,19 @@ fn api(context: &Arc<ServiceContext>) -> Router {
         .merge(scim::routes(context))
         .merge(sign_in::routes(context))
         .merge(oauth::routes(context));
-    let mut paths: Vec<&str> = operations.iter().map(|operation| operation.path.as_str()).collect();
+    let mut paths: Vec<&str> = operations.iter().map(|operation| operation.endpoint.path.as_str()).collect();
     paths.sort_unstable();
     paths.dedup();
     for path in paths {
-        let at_path = || operations.iter().filter(|operation| operation.path == path);
-        let allowed = at_path().map(|operation| operation.method.as_str()).collect::<Vec<_>>().join(", ");
+        let at_path = || operations.iter().filter(|operation| operation.endpoint.path == path);
+        let allowed =
+            at_path().map(|operation| operation.endpoint.method.as_str()).collect::<Vec<_>>().join(", ");
         let method_not_allowed = move || {
             let allowed = allowed.clone();
             async move { Problem::method(&allowed).into_response() }
         };
         let methods = at_path().fold(any(method_not_allowed), |methods, operation| {
-            methods.on(filter(&operation.method), answer(operation, context))
+            methods.on(filter(&operation.endpoint.method), answer(operation, context))
         });
         router = router.route(path, methods);
     }

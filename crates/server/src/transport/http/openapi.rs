@@ -1,4 +1,4 @@
-//! Generates the OpenAPI 3.1 document from the table of operations and the routes that other standards define.
+//! Generates the OpenAPI 3.1 document from the operations and the routes that other standards define.
 
 mod operations;
 mod refusals;

@@ -2,7 +2,7 @@
 
 use std::{any::TypeId, sync::Arc};
 
-use api::{ask::Ask, resource::Kind};
+use api::{ask::Ask, endpoint::Endpoint, resource::Kind};
 use axum::{
     body::{Body, to_bytes},
     extract::{RawPathParams, Request as HttpRequest},
@@ -29,13 +29,7 @@ pub(super) type Run =
 pub(super) type Describe = fn(&mut SchemaGenerator) -> Schema;
 
 pub(super) struct Operation {
-    /// A verb and a noun, such as `release_credential`. In camel case it is the `operationId`.
-    pub(super) name: String,
-    pub(super) method: Method,
-    /// With parameters, such as `/v1/rotations/{id}`.
-    pub(super) path: String,
-    /// The OpenAPI summary.
-    pub(super) about: String,
+    pub(super) endpoint: Endpoint,
     /// The schema of the parameters, and of the body if there is one.
     pub(super) asks: Describe,
     pub(super) answers: Answers,
@@ -54,10 +48,7 @@ impl Operation {
     /// Creates an operation that parses the request, passes it to `call` on the admin service, and converts the reply
     /// with `to_document`.
     pub(super) fn new<Input, Document, Message, Reply, CallFuture>(
-        name: impl Into<String>,
-        method: Method,
-        path: impl Into<String>,
-        about: impl Into<String>,
+        endpoint: Endpoint,
         call: impl Fn(admin::Service, Request<Message>) -> CallFuture + Clone + Send + Sync + 'static,
         to_document: impl Fn(Reply) -> Document + Clone + Send + Sync + 'static,
     ) -> Self
@@ -82,10 +73,7 @@ impl Operation {
         };
         let is_empty_response = TypeId::of::<Document>() == TypeId::of::<()>();
         Self {
-            name: name.into(),
-            method,
-            path: path.into(),
-            about: about.into(),
+            endpoint,
             asks: Input::json_schema,
             answers: match is_empty_response {
                 true => Answers::Nothing,

@@ -244,10 +244,11 @@ fn every_operation_is_described_once_under_a_verb_and_a_noun() {
     let mut ids = std::collections::BTreeSet::new();
     let verb_and_noun = regex::Regex::new("^[a-z]+([A-Z][a-z]+)+$").unwrap();
     for operation in &operations {
-        let described = &description["paths"][&operation.path][operation.method.as_str().to_lowercase()];
+        let described = &description["paths"][&operation.endpoint.path]
+            [operation.endpoint.method.as_str().to_lowercase()];
         let id = described["operationId"].as_str().unwrap();
         assert!(ids.insert(id.to_owned()) && verb_and_noun.is_match(id), "{id}");
-        for part in operation.path.split('/').filter_map(|part| part.strip_prefix('{')) {
+        for part in operation.endpoint.path.split('/').filter_map(|part| part.strip_prefix('{')) {
             let name = part.trim_end_matches('}');
             let parameters = described["parameters"].as_array().unwrap();
             assert!(parameters.iter().any(|it| it["name"] == name && it["in"] == "path"), "{id}: {name}");

@@ -1,11 +1,11 @@
-//! Builds the OpenAPI routes for the table of operations, from their request and response types.
+//! Builds the OpenAPI routes of the operations, from their request and response types.
 
-use api::document::FeedMessage;
+use api::{document::FeedMessage, endpoint::Endpoint};
 use axum::http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use super::{
-    refusals::{self, Refusals},
+    refusals::Refusals,
     route::{JSON, Route, text},
     schemas::Schemas,
 };
@@ -17,8 +17,8 @@ use crate::transport::http::{
 const OK: StatusCode = StatusCode::OK;
 
 pub(super) fn route(operation: &Operation, schemas: &mut Schemas) -> Route {
-    let Operation { name, method, path, about, .. } = operation;
-    let route = Route::new(method.as_str(), path, name, about);
+    let Endpoint { name, method, path, summary, .. } = &operation.endpoint;
+    let route = Route::new(method.as_str(), path, name, summary);
     let route =
         with_request(route, operation, schemas).with("x-former-operationId", path_id(operation).into());
     let generator = &mut schemas.responses;
@@ -29,14 +29,13 @@ pub(super) fn route(operation: &Operation, schemas: &mut Schemas) -> Route {
         Answers::Page(kind) => route.answers(OK, JSON, kind.page_schema(generator).into()),
         Answers::File => route.answers(OK, files::BYTES, json!({ "type": "string", "format": "binary" })),
     };
-    let refusals = refusals::of_operation(name).unwrap_or_else(Refusals::shared);
-    with_headers(route, name, schemas).refuses(refusals)
+    with_headers(route, &operation.endpoint, schemas).refuses(Refusals::of_endpoint(&operation.endpoint))
 }
 
 /// Adds the request's fields to the route. Fields named in the path become path parameters. The others become the body
 /// for POST, and query parameters otherwise.
 fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) -> Route {
-    let has_body = operation.method == Method::POST;
+    let has_body = operation.endpoint.method == Method::POST;
     let mut schema = if has_body { schemas.body(operation.asks) } else { schemas.parameters(operation.asks) };
     let required = schema["required"].as_array().cloned().unwrap_or_default();
     let (mut fields, mut required_fields) = (Map::new(), Vec::new());
@@ -46,7 +45,7 @@ fn with_request(mut route: Route, operation: &Operation, schemas: &mut Schemas) 
         if is_required && field["type"] == "string" && field.get("pattern").is_none() {
             field["minLength"] = 1.into();
         }
-        if operation.path.contains(&format!("{{{name}}}")) {
+        if operation.endpoint.path.contains(&format!("{{{name}}}")) {
             route = route.parameter("path", &name, true, field);
         } else if has_body {
             required_fields.extend(is_required.then(|| name.clone()));
@@ -74,8 +73,8 @@ fn never_null(mut parameter: Value) -> Value {
 }
 
 /// Adds the request headers that an operation reads, and the alternative responses that they select.
-fn with_headers(route: Route, name: &str, schemas: &mut Schemas) -> Route {
-    match name {
+fn with_headers(route: Route, endpoint: &Endpoint, schemas: &mut Schemas) -> Route {
+    match endpoint.name.as_str() {
         "read_feed" => {
             let mut stream = text(
                 "Server-Sent Events with the revision as `id`: `event`, `snapshot` and `heartbeat` hold a \
@@ -89,8 +88,7 @@ fn with_headers(route: Route, name: &str, schemas: &mut Schemas) -> Route {
             )
         }
         "get_feed_snapshot" => route.answers(OK, feed::JWT, text("The snapshot as a signed JWT")).with_etag(),
-        "trigger_schedule" | "create_revocation" | "revoke_credentials" | "lock_identity"
-        | "request_grant" | "issue_lease" => {
+        _ if endpoint.takes_idempotency_key => {
             let key = text("Repeating a request with the same key within a day has no further effect");
             route.parameter("header", "Idempotency-Key", false, key)
         }
@@ -100,6 +98,7 @@ fn with_headers(route: Route, name: &str, schemas: &mut Schemas) -> Route {
 
 /// Returns an id derived from the method and the path, such as `post-credentials-name-release`.
 fn path_id(operation: &Operation) -> String {
-    let path = operation.path.trim_start_matches(API).replace(['{', '}'], "").replace(['/', '.'], "-");
-    format!("{}-{path}", operation.method.as_str().to_lowercase())
+    let path =
+        operation.endpoint.path.trim_start_matches(API).replace(['{', '}'], "").replace(['/', '.'], "-");
+    format!("{}-{path}", operation.endpoint.method.as_str().to_lowercase())
 }

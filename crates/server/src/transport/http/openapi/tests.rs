@@ -56,14 +56,7 @@ async fn the_description_has_the_routes_of_the_router_and_no_others() {
 }
 
 #[test]
-fn every_operation_has_its_refusals_and_every_code_a_route() {
-    for operation in http::operations::all() {
-        assert!(
-            refusals::of_operation(&operation.name).is_some(),
-            "add `{}` to `refusals.rs`",
-            operation.name
-        );
-    }
+fn every_error_code_has_a_route() {
     // Only workers, gates, joining nodes and the token endpoint get these codes.
     let elsewhere = [
         Code::StaleAttempt,
@@ -77,7 +70,7 @@ fn every_operation_has_its_refusals_and_every_code_a_route() {
     ];
     let text = description()["paths"].to_string() + &Value::from(route::shared_responses()).to_string();
     for code in Code::ALL.iter().filter(|code| !elsewhere.contains(code)) {
-        assert!(text.contains(&format!("\"{}\"", code.as_str())), "add `{code:?}` to `refusals.rs`");
+        assert!(text.contains(&format!("\"{}\"", code.as_str())), "add `{code:?}` to the `errors` of an RPC");
     }
 }
 
