@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(9);
 const TEMPLATES_AT_ONCE: usize = 4;
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "a new kind needs nothing here")]
-pub async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::CheckResponse, CallError> {
+pub(crate) async fn check(call: &Call, request: v1::CheckRequest) -> Result<v1::CheckResponse, CallError> {
     let kind = Kind::named(request.kind)?;
     let name = request.name.as_str();
     call.note_object(kind.as_str(), name);

@@ -14,7 +14,7 @@ use model::{
 
 use crate::{consensus::ClusterView, error::CallError, pace::aside, service::call::Call};
 
-pub(super) async fn list(
+pub(super) async fn list_findings(
     call: &Call,
     request: v1::ListFindingsRequest,
 ) -> Result<v1::ListFindingsResponse, CallError> {
@@ -26,7 +26,7 @@ pub(super) async fn list(
     Ok(v1::ListFindingsResponse { findings: current(call, &state, kinds) })
 }
 
-pub(super) async fn close(
+pub(super) async fn close_finding(
     call: &Call,
     request: v1::CloseFindingRequest,
 ) -> Result<v1::CloseFindingResponse, CallError> {

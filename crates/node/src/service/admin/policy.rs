@@ -10,7 +10,7 @@ use crate::{
     service::{call::Call, policy_evaluator, policy_evaluator::ChangedDecision},
 };
 
-pub(super) async fn simulate(
+pub(super) async fn simulate_policies(
     call: &Call,
     request: v1::SimulatePoliciesRequest,
 ) -> Result<v1::SimulatePoliciesResponse, CallError> {
