@@ -208,7 +208,7 @@ impl Authenticator {
             .and_then(|()| find_in(&self.consensus.local())))
     }
 
-    pub(super) fn find_in(&self, state: &State, bearer: &BearerToken) -> Option<(Caller, bool)> {
+    pub(crate) fn find_in(&self, state: &State, bearer: &BearerToken) -> Option<(Caller, bool)> {
         let (token, now) = (state.tokens().get(bearer.name()), self.consensus.now());
         let is_stored_token = bearer.matches(token.map(|token| &token.hash));
         let token = token?;
