@@ -30,13 +30,13 @@ pub mod document;
 pub mod fuzz;
 pub mod records;
 pub mod released;
-#[cfg(feature = "documents")]
-pub mod resource;
 
 #[cfg(feature = "documents")]
 mod field_error;
 mod redacted;
 
+#[cfg(feature = "documents")]
+pub use document::kind as resource;
 #[cfg(feature = "documents")]
 pub use field_error::{FieldError, check_no_token, parse};
 #[cfg(feature = "documents")]

@@ -1,7 +1,7 @@
 //! The changes that result from applying resources.
 
-use super::{Fire, Resource, field::document};
-use crate::{resource::Kind, v1};
+use super::{Fire, Resource, field::document, kind::Kind};
+use crate::v1;
 
 document! {
     /// The change to one resource

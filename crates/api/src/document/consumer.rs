@@ -16,8 +16,10 @@ use model::{
     time::{Span, Time},
 };
 
-use super::{self as document, Moment, Summary, Timestamp, Tone, field::document, scalar};
-use crate::{FieldError, field_error::parse_all, or_zero, parse, resource::ResourceMessage, v1};
+use super::{
+    self as document, Moment, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar,
+};
+use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 document! {
     /// A party that must act on events

@@ -13,8 +13,8 @@ use model::{
     time::Time,
 };
 
-use super::{Date, SecretRef, Summary, Timestamp, Tone, field::document, scalar};
-use crate::{FieldError, or_zero, parse, resource::ResourceMessage, v1};
+use super::{Date, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar};
+use crate::{FieldError, or_zero, parse, v1};
 
 /// How many of the newest versions are shown with a credential. Older versions are shown only if they are live.
 const VERSIONS_SHOWN: usize = 20;

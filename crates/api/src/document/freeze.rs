@@ -13,8 +13,8 @@ use model::{
     timing::Dates,
 };
 
-use super::{Moment, Summary, Timestamp, Tone, field::document, scalar};
-use crate::{FieldError, field_error::parse_all, or_zero, parse, resource::ResourceMessage, v1};
+use super::{Moment, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar};
+use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 document! {
     /// Dates on which schedules start no rotations; manual triggers and revocations still work

@@ -18,15 +18,14 @@ use model::{
 use super::{
     Date, Moment, Summary, Timestamp, Tone,
     field::document,
+    kind::ResourceMessage,
     scalar,
     template::{WindowSpec, window},
 };
 use crate::{
     FieldError,
     field_error::{parse_all, word, words},
-    or_zero, parse,
-    resource::ResourceMessage,
-    v1,
+    or_zero, parse, v1,
 };
 
 // All fields are optional here, so that the cluster can explain why a missing one is required.

@@ -19,6 +19,7 @@ pub mod freeze;
 pub mod grant;
 pub mod identity;
 pub mod key;
+pub mod kind;
 pub mod lease;
 pub mod ledger;
 pub mod notification;

@@ -14,8 +14,8 @@ use model::{
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
-use super::{Moment, SecretRef, Summary, Timestamp, Tone, field::document, scalar};
-use crate::{FieldError, field_error::parse_all, or_zero, parse, resource::ResourceMessage, v1};
+use super::{Moment, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar};
+use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 document! {
     /// A channel that notifies people of findings

@@ -12,8 +12,8 @@ use model::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Summary, Timestamp, field::document};
-use crate::{FieldError, parse, resource::ResourceMessage, v1};
+use super::{Summary, Timestamp, field::document, kind::ResourceMessage};
+use crate::{FieldError, parse, v1};
 
 document! {
     /// Rules that each request must pass in addition to the role check

@@ -14,11 +14,11 @@ use schemars::{
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Value, json};
 
-use super::ReadSecret;
-use crate::{
-    resource::{Kind, Spec, Status},
-    v1,
+use super::{
+    ReadSecret,
+    kind::{Kind, Spec, Status},
 };
+use crate::v1;
 
 pub const API_VERSION: &str = "revolve/v1";
 

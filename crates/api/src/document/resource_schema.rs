@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::json;
 
-use super::{API_VERSION, Metadata, Page, Resource, resource::declared_metadata};
-use crate::resource::Kind;
+use super::{API_VERSION, Metadata, Page, Resource, kind::Kind, resource::declared_metadata};
 
 impl JsonSchema for Resource {
     fn schema_name() -> Cow<'static, str> {

@@ -17,15 +17,14 @@ use serde::{Deserialize, Serialize};
 use super::{
     Moment, ReadSecret, Summary, Timestamp, Tone,
     field::{IntoWire, document, from_wire},
+    kind::ResourceMessage,
     scalar,
     template::{WindowSpec, window},
 };
 use crate::{
     FieldError,
     field_error::{word, words},
-    or_zero, parse,
-    resource::ResourceMessage,
-    v1,
+    or_zero, parse, v1,
 };
 
 const STAGGER_GAP: Span = Span::minutes(1);

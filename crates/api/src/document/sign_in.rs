@@ -13,8 +13,8 @@ use model::{
     time::{Span, Time},
 };
 
-use super::{SecretRef, Summary, field::document, scalar};
-use crate::{FieldError, parse, resource::ResourceMessage, v1};
+use super::{SecretRef, Summary, field::document, kind::ResourceMessage, scalar};
+use crate::{FieldError, parse, v1};
 
 /// Defaults that match common providers.
 const SCOPE: &str = "openid email groups";

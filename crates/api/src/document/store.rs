@@ -12,8 +12,8 @@ use model::{
     time::Time,
 };
 
-use super::{SecretRef, Summary, field::document, scalar};
-use crate::{FieldError, parse, resource::ResourceMessage, v1};
+use super::{SecretRef, Summary, field::document, kind::ResourceMessage, scalar};
+use crate::{FieldError, parse, v1};
 
 document! {
     /// A system from which consumers read credential values

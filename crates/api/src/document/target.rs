@@ -12,13 +12,11 @@ use model::{
     time::Time,
 };
 
-use super::{SecretRef, Summary, field::document, scalar};
+use super::{SecretRef, Summary, field::document, kind::ResourceMessage, scalar};
 use crate::{
     FieldError,
     field_error::{word, words},
-    parse,
-    resource::ResourceMessage,
-    v1,
+    parse, v1,
 };
 
 const ALPHABETS: [(&str, Alphabet); 3] = [

@@ -24,14 +24,13 @@ use super::{
     credential::SharedExceptionSpec,
     field::{FromWire, IntoWire, document},
     identity::{AUTONOMY, autonomy},
+    kind::ResourceMessage,
     scalar, schedule,
 };
 use crate::{
     FieldError,
     field_error::{parse_all, words},
-    parse,
-    resource::ResourceMessage,
-    v1,
+    parse, v1,
 };
 
 document! {

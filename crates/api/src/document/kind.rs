@@ -17,11 +17,8 @@ use model::{
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize, de::MapAccess};
 
-use crate::{
-    FieldError,
-    document::{API_VERSION, Metadata, ReadSecret, Resource, Summary, field::IntoWire as _},
-    parse, v1,
-};
+use super::{API_VERSION, Metadata, ReadSecret, Resource, Summary, field::IntoWire as _};
+use crate::{FieldError, parse, v1};
 
 macro_rules! kinds {
     ($($kind:ident = $order:literal, $noun:literal, $about:literal;)*) => {
