@@ -69,8 +69,7 @@ document! {
         rotated_within: Option<document::Span> = rotated_within_ms,
         /// How long after a missed deadline the `consumer-silent` notification is sent; never by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
-        #[serde(rename(deserialize = "escalateAfter"), alias = "tellAfter")]
-        tell_after: Option<document::Span> = tell_after_ms,
+        escalate_after formerly tell_after: Option<document::Span> = tell_after_ms,
         /// How long after a missed deadline the consumer is suspended; never by default. A suspended consumer can read
         /// only the versions that it must switch to
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]

@@ -13,7 +13,9 @@ use model::{
     time::Time,
 };
 
-use super::{Date, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar};
+use super::{
+    Date, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, renamed, scalar,
+};
 use crate::{FieldError, or_zero, parse, v1};
 
 /// How many of the newest versions are shown with a credential. Older versions are shown only if they are live.
@@ -54,8 +56,7 @@ document! {
         shared: Option<SharedExceptionSpec>,
         /// The exception that lets the credential go without a rotation schedule
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[serde(rename(deserialize = "rotationException"), alias = "unrotated")]
-        unrotated: Option<SharedExceptionSpec>,
+        rotation_exception formerly unrotated: Option<SharedExceptionSpec> = unrotated,
         /// Controls that compensate for the missing rotation; requires `rotationException`
         #[serde(default, skip_serializing_if = "Option::is_none")]
         compensating_controls: Option<CompensatingControlsSpec>,
@@ -86,8 +87,8 @@ document! {
     struct SharedExceptionSpec declares v1::SharedException {
         owner: String,
         reason: String,
-        #[serde(rename(deserialize = "expires"), alias = "ends")]
-        ends: Date = ends_ms,
+        #[serde(default, skip_serializing_if = "renamed::is_unset")]
+        expires formerly ends: Date = ends_ms,
     }
 }
 

@@ -10,6 +10,9 @@
 //!     }
 //! }
 //! ```
+//!
+//! In a struct that `declares`, `ttl formerly lasts: Option<Span> = lasts_ms` gives a field a deprecated second name. The
+//! field's attributes apply to both names, and must let it be absent. See [`super::renamed`].
 
 use std::collections::BTreeMap;
 
@@ -42,14 +45,40 @@ macro_rules! document {
         $crate::document::field::from_wire! { $name, $wire, $($field $(= $from)?,)* }
     };
     ($(#[$meta:meta])* struct $name:ident declares $wire:ty {
-        $($(#[$about:meta])* $field:ident: $type:ty $(= $from:tt)?,)*
+        $($(#[$about:meta])* $field:ident $(formerly $old:ident)?: $type:ty $(= $from:tt)?,)*
     }) => {
-        #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
-        #[serde(rename_all = "camelCase", deny_unknown_fields)]
-        $(#[$meta])*
-        pub struct $name { $($(#[$about])* pub $field: $type,)* }
+        $crate::document::field::declared_struct! {
+            [
+                $(#[$meta])*
+                $($(#[schemars(transform =
+                    $crate::document::renamed::RenamedField::new::<$type>(stringify!($field), stringify!($old))
+                )])?)*
+            ]
+            $name, $wire, $([$field $($old)?] [$(#[$about])*] [$(= $from)?] $type,)*
+        }
 
-        $crate::document::field::from_wire! { $name, $wire, $($field $(= $from)?,)* }
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                Self::serialize(self, serializer)
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                #[allow(unused_mut, reason = "most structs have no renamed field")]
+                let mut document = Self::deserialize(deserializer)?;
+                $($($crate::document::renamed::RenamedField::new::<$type>(stringify!($field), stringify!($old))
+                    .merge::<_, D::Error>(&mut document.$field, &mut document.$old)?;)?)*
+                Ok(document)
+            }
+        }
+
+        impl $crate::document::renamed::ClearDeprecated for $name {
+            fn clear_deprecated(&mut self) {
+                $($crate::document::renamed::ClearDeprecated::clear_deprecated(&mut self.$field);)*
+                $($(self.$old = Default::default();)?)*
+            }
+        }
 
         impl $crate::document::field::IntoWire<$wire> for $name {
             fn into_wire<E>(self, secrets: $crate::document::ReadSecret<'_, E>) -> Result<$wire, E> {
@@ -65,6 +94,22 @@ macro_rules! document {
                 $crate::document::field::IntoWire::into_wire(self, secrets).map(Some)
             }
         }
+    };
+}
+
+/// Defines the struct of a declaration, with one field for each name.
+macro_rules! declared_struct {
+    ($meta:tt $name:ident, $wire:ty, $([$($field:ident)+] $about:tt $from:tt $type:ty,)*) => {
+        $crate::document::field::declared_struct! { @fields $meta $name, $wire, $($($field $about $from $type,)+)* }
+    };
+    (@fields [$($meta:tt)*] $name:ident, $wire:ty, $($field:ident [$($about:tt)*] [$($from:tt)*] $type:ty,)*) => {
+        // `remote` makes serde derive inherent functions, which the trait implementations in `document!` wrap.
+        #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+        #[serde(remote = "Self", rename_all = "camelCase", deny_unknown_fields)]
+        $($meta)*
+        pub struct $name { $($($about)* pub $field: $type,)* }
+
+        $crate::document::field::from_wire! { $name, $wire, $($field $($from)*,)* }
     };
 }
 
@@ -111,7 +156,7 @@ macro_rules! wire_field {
     };
 }
 
-pub(crate) use {document, field_value, from_wire, wire_field};
+pub(crate) use {declared_struct, document, field_value, from_wire, wire_field};
 
 macro_rules! identity_conversions {
     ($($type:ty)*) => {$(

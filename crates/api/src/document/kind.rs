@@ -17,7 +17,9 @@ use model::{
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize, de::MapAccess};
 
-use super::{API_VERSION, Metadata, ReadSecret, Resource, Summary, field::IntoWire as _};
+use super::{
+    API_VERSION, Metadata, ReadSecret, Resource, Summary, field::IntoWire as _, renamed::ClearDeprecated as _,
+};
 use crate::{FieldError, parse, v1};
 
 macro_rules! kinds {
@@ -132,6 +134,13 @@ macro_rules! kinds {
         impl Spec {
             pub(crate) fn read<'de, M: MapAccess<'de>>(kind: Kind, map: &mut M) -> Result<Self, M::Error> {
                 Ok(match kind { $(Kind::$kind => Self::$kind(map.next_value()?),)* })
+            }
+
+            /// Returns the spec with each value under its documented name only, for display to people.
+            #[must_use]
+            pub fn without_deprecated_names(mut self) -> Self {
+                match &mut self { $(Self::$kind(spec) => spec.clear_deprecated(),)* }
+                self
             }
 
             /// Builds the message that declares this spec under `name`.

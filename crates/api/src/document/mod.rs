@@ -26,6 +26,7 @@ pub mod notification;
 pub mod page;
 pub mod policy;
 pub mod problem;
+pub(crate) mod renamed;
 pub mod resource;
 mod resource_schema;
 pub mod revocation;

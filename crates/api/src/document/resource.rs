@@ -12,11 +12,12 @@ use schemars::{
     JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, json_schema, transform::RecursiveTransform,
 };
 use serde::{Deserialize, Deserializer, Serialize, de};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{
     ReadSecret,
     kind::{Kind, Spec, Status},
+    renamed::accept_deprecated_names,
 };
 use crate::v1;
 
@@ -107,7 +108,7 @@ pub struct Moment {
 pub fn schema() -> Schema {
     let settings = SchemaSettings::draft07()
         .with_transform(RecursiveTransform(drop_empty_default))
-        .with_transform(RecursiveTransform(allow_aliases));
+        .with_transform(RecursiveTransform(accept_deprecated_names));
     let mut schema = settings.into_generator().into_root_schema_for::<Declaration>();
     schema.insert("title".to_owned(), "A resource of Revolve".into());
     schema
@@ -129,27 +130,6 @@ pub fn fields() -> BTreeSet<String> {
     let mut fields = BTreeSet::new();
     collect(schema().as_value(), &mut fields);
     fields
-}
-
-/// `apply` reads both names of these fields and `get` prints the alias, so an editor must accept both.
-fn allow_aliases(schema: &mut Schema) {
-    let Some(schema) = schema.as_object_mut() else { return };
-    for (name, alias) in [
-        ("ttl", "lasts"),
-        ("expires", "ends"),
-        ("escalateAfter", "tellAfter"),
-        ("rotationException", "unrotated"),
-    ] {
-        let Some(Value::Object(properties)) = schema.get_mut("properties") else { return };
-        if properties.contains_key(name) {
-            properties.insert(alias.to_owned(), json!({ "description": format!("Alias of `{name}`") }));
-        }
-        let Some(Value::Array(required)) = schema.get_mut("required") else { continue };
-        if let Some(index) = required.iter().position(|field| field.as_str() == Some(name)) {
-            required.remove(index);
-            schema.insert("oneOf".to_owned(), json!([{ "required": [name] }, { "required": [alias] }]));
-        }
-    }
 }
 
 /// Removes an empty `default`, which means "not set". Otherwise an editor would suggest it as a value, and a generated

@@ -18,6 +18,7 @@ use super::{
     Moment, ReadSecret, Summary, Timestamp, Tone,
     field::{IntoWire, document, from_wire},
     kind::ResourceMessage,
+    renamed::ClearDeprecated,
     scalar,
     template::{WindowSpec, window},
 };
@@ -89,6 +90,8 @@ pub struct TimingSpec {
 }
 
 from_wire! { TimingSpec, v1::Timing, every = every_ms, phase = (given_phase), cron, time_zone, }
+
+impl ClearDeprecated for TimingSpec {}
 
 /// Returns the phase if one is set. A phase of zero is different from no phase.
 fn given_phase(wire: &v1::Timing) -> Option<scalar::Span> {

@@ -48,8 +48,7 @@ document! {
         groups_claim: Option<String>,
         /// Session lifetime, at most `24h`; `8h` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]
-        #[serde(rename(deserialize = "ttl"), alias = "lasts")]
-        lasts: Option<scalar::Span> = lasts_ms,
+        ttl formerly lasts: Option<scalar::Span> = lasts_ms,
         /// The provider's keys (JWKS), for when the nodes cannot fetch them from the provider
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
         keys: Option<String>,

@@ -76,5 +76,6 @@ pub fn diff(change: &Change, now: Time) -> io::Result<String> {
 }
 
 fn document(resource: Option<&Resource>) -> io::Result<String> {
-    resource.map_or_else(|| Ok(String::new()), output::yaml)
+    let Some(resource) = resource.cloned() else { return Ok(String::new()) };
+    output::yaml(&Resource { spec: resource.spec.without_deprecated_names(), ..resource })
 }

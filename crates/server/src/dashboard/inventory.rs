@@ -164,7 +164,8 @@ pub(super) async fn show(request: PageRequest, Path((plural, name)): Path<(Strin
     );
     let details = details?;
     let non_null = |value: Option<Value>| value.filter(|value| !value.is_null());
-    let (spec, status) = (serde_json::to_value(&item.spec).ok(), serde_json::to_value(&item.status).ok());
+    let spec = serde_json::to_value(item.spec.clone().without_deprecated_names()).ok();
+    let status = serde_json::to_value(&item.status).ok();
     // A credential's page renders its full status itself.
     let shows_generic_status = kind != Kind::Credential;
     let body = html! {

@@ -71,7 +71,7 @@ fn check(root: &Value, schema: &Value, value: &Value, at: &str, violations: &mut
                 true
             }
             "then" | "$schema" | "definitions" | "title" | "description" | "default" | "format"
-            | "writeOnly" => true,
+            | "writeOnly" | "deprecated" | "x-replaced-by" => true,
             unknown => panic!("the schema has a keyword that this test does not know: {unknown}"),
         };
         if !is_valid {
@@ -127,6 +127,18 @@ fn printed_resources_match_the_schema() {
     let yaml = crate::output::yaml(&Resource::of(&consumer.into()).unwrap()).unwrap();
     assert!(yaml.contains("status:"));
     assert_eq!(misfits(&yaml), [""; 0]);
+}
+
+#[test]
+fn a_required_field_may_have_its_deprecated_name() {
+    let credential = |fields: &str| {
+        let spec = format!("{{identity: a, target: b, shared: {{owner: c, reason: d, {fields}}}}}");
+        misfits(&format!("apiVersion: revolve/v1\nkind: Credential\nmetadata: {{name: db}}\nspec: {spec}"))
+    };
+    for fields in ["expires: 2040-01-01", "ends: 2040-01-01", "expires: 2040-01-01, ends: 2040-01-01"] {
+        assert_eq!(credential(fields), [""; 0], "{fields}");
+    }
+    assert_eq!(credential(""), [".spec.shared: anyOf"]);
 }
 
 #[test]
