@@ -34,6 +34,7 @@ pub mod usage;
 pub mod watch;
 
 mod apply;
+mod enum_names;
 mod index;
 mod load;
 mod state;

@@ -2,14 +2,14 @@
 
 use model::{State, process::approval};
 
-use super::{Timestamp, field::document};
+use super::{Timestamp, field::document, names::names};
 use crate::v1;
 
 document! {
     /// One call at a gate that needs a person's approval
     struct Approval shows v1::Approval {
         id: String,
-        /// `waiting`, `approved` or `denied`
+        #[schemars(extend("enum" = names!(approval::ApprovalStage)))]
         state: String,
         identity: String,
         task: String,

@@ -1,10 +1,13 @@
 //! Documents of certificates. They never contain private keys.
 
-use model::access::certificate::{self, RevokedAs, RevokedNode};
+use model::{
+    access::certificate::{self, RevokedAs, RevokedNode},
+    feed::event::ReasonCode,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Timestamp, field::document};
+use super::{Timestamp, field::document, names::names};
 use crate::{or_zero, v1};
 
 document! {
@@ -16,6 +19,7 @@ document! {
         recorded: Timestamp = recorded_ms,
         expires: Timestamp = expires_ms,
         revoked: Timestamp = revoked_ms,
+        #[schemars(extend("enum" = names!(ReasonCode)))]
         reason_code: Option<String>,
         reason: Option<String>,
         /// Whether the authority that issued the certificate was replaced

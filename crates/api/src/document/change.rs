@@ -1,15 +1,21 @@
 //! The changes that result from applying resources.
 
-use super::{Fire, Resource, field::document, kind::Kind};
+use super::{
+    Fire, Resource,
+    field::document,
+    kind::Kind,
+    names::{names, string_enum},
+};
 use crate::v1;
 
 document! {
     /// The change to one resource
     struct Change shows v1::ResourceChange {
         /// Such as `target`
+        #[schemars(extend("enum" = names!(Kind)))]
         kind: &'static str = (kind),
         name: String,
-        /// `created`, `changed` or `unchanged`
+        #[schemars(extend("enum" = names!(ChangeAction)))]
         action: &'static str = (action),
         /// Whether a secret was declared too
         secret_changed: bool,
@@ -32,11 +38,20 @@ fn kind(wire: &v1::ResourceChange) -> &'static str {
     Kind::named(wire.kind).map_or("resource", Kind::as_str)
 }
 
+string_enum! {
+    /// What `apply` does to a resource.
+    enum ChangeAction {
+        Created = "created",
+        Changed = "changed",
+        Unchanged = "unchanged",
+    }
+}
+
 fn action(wire: &v1::ResourceChange) -> &'static str {
     match wire.action() {
-        v1::ChangeAction::Created => "created",
-        v1::ChangeAction::Changed => "changed",
-        v1::ChangeAction::Unchanged => "unchanged",
+        v1::ChangeAction::Created => ChangeAction::Created.as_str(),
+        v1::ChangeAction::Changed => ChangeAction::Changed.as_str(),
+        v1::ChangeAction::Unchanged => ChangeAction::Unchanged.as_str(),
         v1::ChangeAction::Unspecified => "unknown",
     }
 }

@@ -3,13 +3,16 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::field::document;
+use super::{
+    field::document,
+    names::{names, string_enum},
+};
 use crate::v1;
 
 document! {
     /// A problem at a target
     struct Obstacle shows v1::Obstacle {
-        /// `notice`, `missing`, `refused` or `unanswered`
+        #[schemars(extend("enum" = names!(IssueWeight)))]
         weight: String,
         what: String,
         /// The statement that fixes the problem
@@ -24,7 +27,7 @@ document! {
     /// An endpoint that accepts the target's logins
     struct Place shows v1::Place {
         name: String,
-        /// `server`, `account` or `for consumers`
+        #[schemars(extend("enum" = names!(EndpointKind)))]
         kind: String,
         /// Why Revolve cannot operate on this endpoint
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -41,11 +44,30 @@ document! {
     }
 }
 
+string_enum! {
+    /// How serious a problem at a target is.
+    pub enum IssueWeight {
+        Notice = "notice",
+        Missing = "missing",
+        Refused = "refused",
+        Unanswered = "unanswered",
+    }
+}
+
+string_enum! {
+    /// What an endpoint of a target is.
+    pub enum EndpointKind {
+        Server = "server",
+        Account = "account",
+        ForConsumers = "for consumers",
+    }
+}
+
 impl Obstacle {
     /// Returns whether the problem blocks an operation.
     #[must_use]
     pub fn is_in_the_way(&self) -> bool {
-        self.weight != "notice"
+        self.weight != IssueWeight::Notice.as_str()
     }
 }
 
@@ -73,6 +95,7 @@ pub struct Diagnosis {
     /// What to do next
     pub next: String,
     /// `kind` and the following fields are set if `finding list` also reports the problem
+    #[schemars(extend("enum" = names!(model::finding::Kind)))]
     pub kind: Option<String>,
     pub cause: Option<String>,
     pub since: Option<super::Timestamp>,

@@ -2,7 +2,11 @@
 
 use model::{State, process::consumer_job};
 
-use super::{Span, Timestamp, field::document};
+use super::{
+    Span, Timestamp,
+    field::document,
+    names::{names, string_enum},
+};
 use crate::v1;
 
 document! {
@@ -14,6 +18,7 @@ document! {
         /// The version that the job keeps in use
         version: u32,
         /// `running`, or `revoked` once its version is revoked
+        #[schemars(extend("enum" = names!(JobState)))]
         state: String,
         /// The rotation that is waiting for the job
         rotation: Option<String>,
@@ -22,6 +27,14 @@ document! {
         started: Timestamp = started_ms,
         /// When the job expires unless it is renewed
         expires: Timestamp = expires_ms,
+    }
+}
+
+string_enum! {
+    /// Whether a job's login still works.
+    enum JobState {
+        Running = "running",
+        Revoked = "revoked",
     }
 }
 
@@ -35,7 +48,8 @@ pub fn to_wire(state: &State, row: &consumer_job::ConsumerJob) -> v1::ConsumerJo
         credential: row.credential.to_string(),
         consumer: row.consumer.to_string(),
         version: row.version,
-        state: if state.has_login(row) { "running" } else { "revoked" }.to_owned(),
+        state: if state.has_login(row) { JobState::Running.as_str() } else { JobState::Revoked.as_str() }
+            .to_owned(),
         rotation: waiting.map(|it| it.id.to_string()).unwrap_or_default(),
         ttl_ms: row.ttl.0,
         started_ms: row.started.0,

@@ -7,14 +7,17 @@ use model::{
     command::{Command, PutCredential, RemoveCredential},
     ledger::LoginCheck,
     name::CredentialName,
+    process::attempt::{Liveness, PlaceStatus},
     refusal::Code,
+    resource::credential::VersionState,
     resource::credential::{ConsumerAddress, Controls, Credential, Exception, Placement, Strategy, Version},
     table::Table,
     time::Time,
 };
 
 use super::{
-    Date, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, renamed, scalar,
+    Date, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, names::names, renamed,
+    scalar,
 };
 use crate::{FieldError, or_zero, parse, v1};
 
@@ -30,7 +33,7 @@ document! {
         target: String,
         /// How old and new versions overlap
         #[serde(default = "single_user")]
-        #[schemars(extend("enum" = ["single-user", "alternating-users", "overlapping"]))]
+        #[schemars(extend("enum" = Strategy::NAMES))]
         strategy: String,
         /// One user, or two for `alternating-users`
         #[serde(default)]
@@ -126,7 +129,7 @@ document! {
 document! {
     struct VersionStatus shows v1::Version {
         number: u32,
-        /// `prepared`, `active`, `tainted`, `revoked` or `destroyed`
+        #[schemars(extend("enum" = names!(VersionState)))]
         state: String,
         username: String,
         created: Timestamp = created_ms,
@@ -148,7 +151,7 @@ document! {
     /// The state of a version at one endpoint
     struct AtPlace shows v1::AtPlace {
         place: String,
-        /// `works`, `refused`, `not reached` or `cannot be asked`
+        #[schemars(extend("enum" = names!(PlaceStatus)))]
         found: String,
         note: String,
     }
@@ -158,6 +161,7 @@ document! {
     /// The result of a test login
     struct LoginProbe shows v1::Look {
         /// `live`, `refused`, `absent`, or `unknown` if the login could not be tested
+        #[schemars(extend("enum" = names!(Liveness)))]
         found: String,
         at: Timestamp = at_ms,
         note: String,

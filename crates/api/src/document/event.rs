@@ -1,11 +1,17 @@
 //! The feed: events, snapshots and heartbeats.
 
-use model::feed::event::{self, EventSubject};
+use model::{
+    feed::event::{self, EventSubject},
+    resource::credential::VersionState,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Timestamp, field::document};
+use super::{Timestamp, field::document, names::names};
 use crate::v1;
+
+/// The state of a version that is on hold, in a snapshot.
+pub const HELD: &str = "held";
 
 /// One message of the feed
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -24,11 +30,13 @@ document! {
         previous_revision: u64,
         at: Timestamp = at_ms,
         /// Such as `credential-revoked`
+        #[schemars(extend("enum" = names!(event::EventKind)))]
         kind: &'static str = (kind),
         credential: Option<String>,
         version: Option<u32>,
         grant: Option<String>,
         target: String,
+        #[schemars(extend("enum" = names!(event::ReasonCode)))]
         reason_code: String,
         revocation: Option<String>,
         /// The deadline for enforcing the event
@@ -49,7 +57,8 @@ document! {
     struct VersionStanding shows v1::VersionStanding {
         credential: String,
         version: u32,
-        /// `active`, `tainted`, `held` or `revoked`
+        /// A snapshot lists only versions that are `active`, `tainted` or `held`
+        #[schemars(extend("enum" = names!(VersionState; HELD)))]
         state: String,
     }
 }

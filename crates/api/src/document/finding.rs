@@ -2,13 +2,14 @@
 
 use model::finding;
 
-use super::{Severity, Timestamp, Tone, field::document};
+use super::{Severity, Timestamp, Tone, field::document, names::names};
 use crate::v1;
 
 document! {
     /// A current problem that needs a person
     struct Finding shows v1::Finding {
         /// Such as `owner-gone`
+        #[schemars(extend("enum" = names!(finding::Kind)))]
         kind: String,
         /// The affected object, such as `identity/orders`
         object: String,

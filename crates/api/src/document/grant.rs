@@ -8,8 +8,11 @@ use model::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Span, Timestamp, field::document};
+use super::{Span, Timestamp, field::document, names::names};
 use crate::{FieldError, or_zero, parse, v1};
+
+/// The stage of an active grant whose login is in an unopened envelope.
+const SEALED: &str = "sealed";
 
 document! {
     /// Break-glass access of one person
@@ -25,6 +28,7 @@ document! {
         ticket: String,
         reason: String,
         /// Such as `requested`, `active`, `sealed`, `awaiting-review`
+        #[schemars(extend("enum" = names!(grant::GrantStage; SEALED)))]
         stage: String,
         decided_by: Option<String>,
         username: Option<String>,
@@ -94,7 +98,7 @@ impl From<&grant::Grant> for v1::Grant {
             ticket: row.ticket.clone(),
             reason: row.reason.clone(),
             requested_ms: row.requested.0,
-            stage: if row.is_sealed() { "sealed" } else { row.stage.as_str() }.to_owned(),
+            stage: if row.is_sealed() { SEALED } else { row.stage.as_str() }.to_owned(),
             decided_by: decided_by.unwrap_or_default(),
             decided_ms: or_zero(decided),
             expires_ms: or_zero(row.expires),

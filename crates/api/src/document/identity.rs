@@ -8,7 +8,7 @@ use model::{
     name::IdentityName,
     refusal::Code,
     resource::{
-        activity::{Answers, Review},
+        activity::{Answers, Review, Risk},
         identity::{Authentication, Autonomy, DeclaredTasks, Identity, KeySource},
     },
     table::Table,
@@ -19,6 +19,7 @@ use super::{
     Date, Moment, Summary, Timestamp, Tone,
     field::document,
     kind::ResourceMessage,
+    names::names,
     scalar,
     template::{WindowSpec, window},
 };
@@ -48,7 +49,7 @@ document! {
         authentication: Option<AuthenticationSpec>,
         /// How autonomously the workload acts, which limits its leases; `scripted` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = words(&AUTONOMY)))]
+        #[schemars(extend("enum" = names!(Autonomy)))]
         autonomy: Option<String>,
         /// Its working hours; sessions and leases outside them raise a finding
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,6 +70,7 @@ document! {
         /// Whether the identity is locked; it gets no access until it is unlocked
         locked: bool,
         /// `low`, `elevated` or `high`, as last set
+        #[schemars(extend("enum" = names!(Risk)))]
         risk: String,
         /// The day on which it last had a lease or read a secret
         last_used: Timestamp = used_ms,

@@ -1,6 +1,8 @@
 //! Documents of data keys, root keys and signing keys.
 
-use super::{Timestamp, field::document};
+use model::cluster::key::{DataKeyState, RootKeyState};
+
+use super::{Timestamp, field::document, names::names};
 use crate::v1;
 
 document! {
@@ -20,7 +22,7 @@ document! {
     /// A key that seals secrets
     struct DataKey shows v1::DataKey {
         id: u32,
-        /// `active`, `retiring` or `destroyed`
+        #[schemars(extend("enum" = names!(DataKeyState)))]
         state: String,
         /// How many values are sealed under it
         values: u64,
@@ -35,7 +37,7 @@ document! {
     /// A key that wraps data keys
     struct RootKey shows v1::RootKey {
         id: String,
-        /// `held`, `active`, `leaving` or `retired`
+        #[schemars(extend("enum" = names!(RootKeyState)))]
         state: String,
         /// The nodes that hold it
         holders: Vec<u64>,

@@ -9,7 +9,13 @@ use schemars::JsonSchema;
 use secrecy::SecretString;
 use serde::Serialize;
 
-use super::{Timestamp, field::document, grant::end_reason, secret::exposed};
+use super::{
+    Timestamp,
+    field::document,
+    grant::end_reason,
+    names::{names, string_enum},
+    secret::exposed,
+};
 use crate::{FieldError, check_no_token, or_zero, parse, v1};
 
 document! {
@@ -24,7 +30,7 @@ document! {
         template: String,
         /// The principal that requested the lease
         requester: String,
-        /// `starting`, `active`, `ending` or `ended`
+        #[schemars(extend("enum" = names!(LeaseState)))]
         state: String,
         username: Option<String>,
         issued: Timestamp = issued_ms,
@@ -141,14 +147,24 @@ impl v1::Lease {
     }
 }
 
+string_enum! {
+    /// The stages of a lease's grant, simplified.
+    enum LeaseState {
+        Starting = "starting",
+        Active = "active",
+        Ending = "ending",
+        Ended = "ended",
+    }
+}
+
 fn state_of(row: &Grant) -> &'static str {
     if row.stage.is_terminal() {
-        "ended"
+        LeaseState::Ended.as_str()
     } else if row.ended.is_some() {
-        "ending"
+        LeaseState::Ending.as_str()
     } else if row.stage == GrantStage::Active {
-        "active"
+        LeaseState::Active.as_str()
     } else {
-        "starting"
+        LeaseState::Starting.as_str()
     }
 }

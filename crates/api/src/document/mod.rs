@@ -22,6 +22,7 @@ pub mod key;
 pub mod kind;
 pub mod lease;
 pub mod ledger;
+pub(crate) mod names;
 pub mod notification;
 pub mod page;
 pub mod policy;

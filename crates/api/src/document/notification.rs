@@ -14,7 +14,9 @@ use model::{
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
-use super::{Moment, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar};
+use super::{
+    Moment, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, names::names, scalar,
+};
 use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 document! {
@@ -96,7 +98,7 @@ impl JsonSchema for Event {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "enum": finding::Kind::ALL.map(finding::Kind::as_str).as_slice() })
+        json_schema!({ "enum": names!(finding::Kind) })
     }
 }
 

@@ -7,7 +7,7 @@ use model::{
     process::{
         attempt::{self, PlaceStatus},
         gate_password::PasswordEvidence,
-        grant::Grant,
+        grant::{Grant, GrantStage},
     },
     resource::{
         consumer::Consumer,
@@ -18,7 +18,12 @@ use model::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Timestamp, credential::AtPlace, field::document};
+use super::{
+    Timestamp,
+    credential::AtPlace,
+    field::document,
+    names::{names, string_enum},
+};
 use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
 
 /// The default time that consumers have to enforce a revocation.
@@ -32,6 +37,7 @@ document! {
         id: String,
         subject: String,
         /// An RFC 5280 reason
+        #[schemars(extend("enum" = names!(event::ReasonCode)))]
         reason_code: String,
         reason: String,
         by: String,
@@ -70,7 +76,7 @@ document! {
         delivered: bool,
         received: bool,
         enforced: bool,
-        /// `ok`, `waived`, `failed`, `overdue` or `waiting`
+        #[schemars(extend("enum" = names!(ReceiptState)))]
         state: &'static str = (receipt_state),
         /// What went wrong
         failed: Option<String>,
@@ -82,6 +88,7 @@ document! {
     /// What test logins found at the target
     struct Evidence shows v1::Evidence {
         subject: String,
+        #[schemars(extend("enum" = names!(VersionState, GrantStage; UNVERIFIED)))]
         state: String,
         /// When a test login was refused
         refused: Timestamp = refused_ms,
@@ -91,13 +98,24 @@ document! {
     }
 }
 
+string_enum! {
+    /// The summary of a receipt.
+    enum ReceiptState {
+        Ok = "ok",
+        Waived = "waived",
+        Failed = "failed",
+        Overdue = "overdue",
+        Waiting = "waiting",
+    }
+}
+
 fn receipt_state(wire: &v1::ReceiptStanding) -> &'static str {
     match wire {
-        _ if wire.waived => "waived",
-        _ if wire.enforced => "ok",
-        _ if !wire.failed.is_empty() => "failed",
-        _ if wire.overdue => "overdue",
-        _ => "waiting",
+        _ if wire.waived => ReceiptState::Waived.as_str(),
+        _ if wire.enforced => ReceiptState::Ok.as_str(),
+        _ if !wire.failed.is_empty() => ReceiptState::Failed.as_str(),
+        _ if wire.overdue => ReceiptState::Overdue.as_str(),
+        _ => ReceiptState::Waiting.as_str(),
     }
 }
 

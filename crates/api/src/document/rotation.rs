@@ -3,7 +3,7 @@
 use model::{
     State,
     process::{
-        attempt::{Job, Step},
+        attempt::{FailureClass, Job, Step},
         rotation::{self, Cause, Stage},
     },
     resource::consumer::Consumer,
@@ -11,7 +11,11 @@ use model::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{ConsumerJob, Timestamp, consumer_job, field::document};
+use super::{
+    ConsumerJob, Timestamp, consumer_job,
+    field::document,
+    names::{names, string_enum},
+};
 use crate::{or_zero, v1};
 
 document! {
@@ -19,14 +23,16 @@ document! {
     struct Rotation shows v1::Rotation {
         id: String,
         credential: String,
-        /// `due`, `triggered` or `revoked`
+        #[schemars(extend("enum" = names!(RotationCause)))]
         cause: String,
         schedule: Option<String>,
         from_version: Option<u32>,
         to_version: u32,
         /// Such as `verify`, `drain`, `quarantined`, `settled`
+        #[schemars(extend("enum" = names!(Stage)))]
         stage: String,
         failed_attempts: u32,
+        #[schemars(extend("enum" = names!(FailureClass)))]
         failure_class: Option<String>,
         failure: Option<String>,
         /// Required consumers that have not switched yet
@@ -69,6 +75,7 @@ fn deferred_until(wire: &v1::Rotation) -> Option<Timestamp> {
 document! {
     /// When a rotation entered a stage
     struct HistoryEntry shows v1::Passage {
+        #[schemars(extend("enum" = names!(Stage)))]
         stage: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         note: Option<String>,
@@ -82,14 +89,24 @@ pub struct RotationReference {
     pub rotation: String,
 }
 
+string_enum! {
+    /// The kind of a [`Cause`].
+    enum RotationCause {
+        Due = "due",
+        Departure = "departure",
+        Triggered = "triggered",
+        Revoked = "revoked",
+    }
+}
+
 /// Converts a rotation to its message, including the consumers and jobs that it waits for.
 #[must_use]
 pub fn to_wire(state: &State, row: &rotation::Rotation) -> v1::Rotation {
     let (cause, schedule, due_ms) = match &row.cause {
-        Cause::Due { schedule, at } => ("due", schedule.to_string(), at.0),
-        Cause::Departure => ("departure", String::new(), 0),
-        Cause::Triggered { schedule } => ("triggered", schedule.to_string(), 0),
-        Cause::Revoked => ("revoked", String::new(), 0),
+        Cause::Due { schedule, at } => (RotationCause::Due.as_str(), schedule.to_string(), at.0),
+        Cause::Departure => (RotationCause::Departure.as_str(), String::new(), 0),
+        Cause::Triggered { schedule } => (RotationCause::Triggered.as_str(), schedule.to_string(), 0),
+        Cause::Revoked => (RotationCause::Revoked.as_str(), String::new(), 0),
     };
     let last = row.progress.retry.last.as_ref();
     v1::Rotation {

@@ -18,6 +18,7 @@ use super::{
     Moment, ReadSecret, Summary, Timestamp, Tone,
     field::{IntoWire, document, from_wire},
     kind::ResourceMessage,
+    names::names,
     renamed::ClearDeprecated,
     scalar,
     template::{WindowSpec, window},
@@ -44,7 +45,7 @@ document! {
         jitter: Option<scalar::Span> = jitter_ms,
         /// What to do with missed fire times; `run-once` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = words(&MISFIRES)))]
+        #[schemars(extend("enum" = names!(Misfire)))]
         misfire: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         policy: Option<RotationPolicySpec>,
@@ -126,7 +127,7 @@ document! {
         overlap_quiet: Option<scalar::Span> = overlap_quiet_ms,
         /// What happens at `overlapMax` if a consumer has not switched; `hold` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = words(&OVERLAP_ENDS)))]
+        #[schemars(extend("enum" = names!(OverlapEnd)))]
         on_overlap_end: Option<String>,
         /// Time that consumers have for each event; `15m` by default
         #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonzero_option")]

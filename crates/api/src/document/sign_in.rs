@@ -13,7 +13,7 @@ use model::{
     time::{Span, Time},
 };
 
-use super::{SecretRef, Summary, field::document, kind::ResourceMessage, scalar};
+use super::{SecretRef, Summary, field::document, kind::ResourceMessage, names::names, scalar};
 use crate::{FieldError, parse, v1};
 
 /// Defaults that match common providers.
@@ -34,8 +34,10 @@ document! {
         client_secret: Option<SecretRef>,
         /// `device` for `revolve login` only, `browser` for the dashboard only; both by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
+        #[schemars(extend("enum" = names!(Flow)))]
         flow: Option<String>,
         /// The role of each group, such as `platform: operator`
+        #[schemars(extend("additionalProperties" = { "type": "string", "enum": names!(Role) }))]
         roles: BTreeMap<String, String>,
         /// The scopes to request; `openid email groups` by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]

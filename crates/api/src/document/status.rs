@@ -1,6 +1,8 @@
 //! The document of `revolve status`.
 
-use super::{Finding, Grant, Resource, Rotation, Severity, Timestamp, field::document};
+use model::{process::attempt::Liveness, resource::credential::VersionState};
+
+use super::{Finding, Grant, Resource, Rotation, Severity, Timestamp, field::document, names::names};
 use crate::v1;
 
 document! {
@@ -67,7 +69,9 @@ document! {
     struct OddVersion shows v1::OddVersion {
         credential: String,
         version: u32,
+        #[schemars(extend("enum" = names!(VersionState)))]
         state: String,
+        #[schemars(extend("enum" = names!(Liveness)))]
         found: String = (|wire| probe(wire).found),
         at: Timestamp = (|wire| Timestamp(probe(wire).at_ms)),
         note: String = (|wire| probe(wire).note),

@@ -12,7 +12,7 @@ use model::{
     time::Time,
 };
 
-use super::{SecretRef, Summary, field::document, kind::ResourceMessage, scalar};
+use super::{SecretRef, Summary, field::document, kind::ResourceMessage, names::names, scalar};
 use crate::{
     FieldError,
     field_error::{word, words},
@@ -61,7 +61,7 @@ document! {
         #[schemars(range(min = 1), extend("default" = 40))]
         length: u32,
         /// `alphanumeric` by default
-        #[schemars(extend("enum" = words(&ALPHABETS), "default" = "alphanumeric"))]
+        #[schemars(extend("enum" = names!(Alphabet), "default" = "alphanumeric"))]
         #[serde(deserialize_with = "scalar::nonempty")]
         alphabet: String,
     }

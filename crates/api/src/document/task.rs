@@ -10,7 +10,11 @@ use model::{
     time::{Span, Time},
 };
 
-use super::{Timestamp, field::document};
+use super::{
+    Timestamp,
+    field::document,
+    names::{names, string_enum},
+};
 use crate::{FieldError, check_no_token, parse, v1};
 
 document! {
@@ -47,7 +51,7 @@ document! {
         /// Alias of `expires`
         #[schemars(extend("deprecated" = true))]
         ends: Timestamp = ends_ms,
-        /// `open` or `over`
+        #[schemars(extend("enum" = names!(TaskState)))]
         state: String,
         /// The principal that declared the task for its identity
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -113,6 +117,14 @@ impl TryFrom<v1::EnterStepRequest> for EnterStep {
     }
 }
 
+string_enum! {
+    /// Whether a task can still get leases.
+    enum TaskState {
+        Open = "open",
+        Over = "over",
+    }
+}
+
 #[must_use]
 pub fn to_wire(row: &Row, now: Time) -> v1::Task {
     let login = |login: &Login| v1::TaskLogin { target: login.target.to_string(), role: login.role.clone() };
@@ -129,7 +141,7 @@ pub fn to_wire(row: &Row, now: Time) -> v1::Task {
         on_behalf_of: row.on_behalf_of.clone(),
         started_ms: row.started.0,
         ends_ms: row.ended.unwrap_or(row.ends).0,
-        state: if row.is_open(now) { "open" } else { "over" }.to_owned(),
+        state: if row.is_open(now) { TaskState::Open.as_str() } else { TaskState::Over.as_str() }.to_owned(),
         declared_by: row
             .declaration
             .as_ref()

@@ -25,6 +25,7 @@ use super::{
     field::{FromWire, IntoWire, document},
     identity::{AUTONOMY, autonomy},
     kind::ResourceMessage,
+    names::names,
     scalar, schedule,
 };
 use crate::{
@@ -64,7 +65,7 @@ document! {
         window: Option<WindowSpec>,
         /// The highest autonomy level allowed; any by default
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "scalar::nonempty_option")]
-        #[schemars(extend("enum" = words(&AUTONOMY)))]
+        #[schemars(extend("enum" = names!(Autonomy)))]
         autonomy: Option<String>,
         /// Allows a longer `maxTtl` than that autonomy level permits, and more than one action on one data set
         #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use secrecy::SecretString;
 use serde::Serialize;
 
-use super::{Timestamp, field::document, secret::exposed};
+use super::{Timestamp, field::document, names::names, secret::exposed};
 use crate::{or_zero, v1};
 
 document! {
@@ -13,6 +13,7 @@ document! {
     struct Token shows v1::Token {
         name: String,
         principal: String,
+        #[schemars(extend("enum" = names!(token::Role)))]
         role: String,
         consumer: Option<String>,
         issued: Timestamp = issued_ms,

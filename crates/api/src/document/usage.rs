@@ -1,6 +1,8 @@
 //! Documents of granted and used rights, and of the templates that follow from them.
 
-use super::{Resource, Span, Timestamp, field::document};
+use model::usage::{Access, Action, Verdict};
+
+use super::{Resource, Span, Timestamp, field::document, names::names};
 use crate::v1;
 
 document! {
@@ -18,7 +20,7 @@ document! {
 document! {
     /// The usage of one template or credential
     struct AccessUsage shows v1::AccessUsage {
-        /// `template` or `credential`
+        #[schemars(extend("enum" = Access::KINDS))]
         kind: String,
         name: String,
         target: String,
@@ -43,11 +45,12 @@ document! {
 document! {
     /// One action on one object
     struct RightUsage shows v1::RightUsage {
-        /// `read`, `write` or `use`
+        #[schemars(extend("enum" = names!(Action)))]
         action: String,
         object: String,
         granted: bool,
         /// Within the window: `used`, `unused`, `refused`, or `unknown` if usage could not be measured
+        #[schemars(extend("enum" = names!(Verdict)))]
         verdict: String,
         uses: u64,
         /// When the last use was measured

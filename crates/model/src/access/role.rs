@@ -22,29 +22,15 @@ pub enum Role {
 }
 
 impl Role {
-    pub const ALL: [Self; 8] = [
-        Self::Admin,
-        Self::Operator,
-        Self::Approver,
-        Self::Auditor,
-        Self::Consumer,
-        Self::Workload,
-        Self::Backup,
-        Self::Worker,
-    ];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Admin => "admin",
-            Self::Operator => "operator",
-            Self::Approver => "approver",
-            Self::Auditor => "auditor",
-            Self::Consumer => "consumer",
-            Self::Workload => "workload",
-            Self::Backup => "backup",
-            Self::Worker => "worker",
-        }
+    crate::enum_names! {
+        Admin = "admin",
+        Operator = "operator",
+        Approver = "approver",
+        Auditor = "auditor",
+        Consumer = "consumer",
+        Workload = "workload",
+        Backup = "backup",
+        Worker = "worker",
     }
 }
 

@@ -50,15 +50,12 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::CredentialRotated => "credential-rotated",
-            Self::CredentialRevoked => "credential-revoked",
-            Self::CredentialRestored => "credential-restored",
-            Self::HoldLifted => "hold-lifted",
-            Self::GrantEnded => "grant-ended",
-        }
+    crate::enum_names! {
+        CredentialRotated = "credential-rotated",
+        CredentialRevoked = "credential-revoked",
+        CredentialRestored = "credential-restored",
+        HoldLifted = "hold-lifted",
+        GrantEnded = "grant-ended",
     }
 }
 
@@ -86,29 +83,15 @@ pub enum ReasonCode {
 }
 
 impl ReasonCode {
-    pub const ALL: [Self; 8] = [
-        Self::Unspecified,
-        Self::KeyCompromise,
-        Self::AffiliationChanged,
-        Self::Superseded,
-        Self::CessationOfOperation,
-        Self::Hold,
-        Self::PrivilegeWithdrawn,
-        Self::BreakGlassEnded,
-    ];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unspecified => "unspecified",
-            Self::KeyCompromise => "key-compromise",
-            Self::AffiliationChanged => "affiliation-changed",
-            Self::Superseded => "superseded",
-            Self::CessationOfOperation => "cessation-of-operation",
-            Self::Hold => "hold",
-            Self::PrivilegeWithdrawn => "privilege-withdrawn",
-            Self::BreakGlassEnded => "break-glass-ended",
-        }
+    crate::enum_names! {
+        Unspecified = "unspecified",
+        KeyCompromise = "key-compromise",
+        AffiliationChanged = "affiliation-changed",
+        Superseded = "superseded",
+        CessationOfOperation = "cessation-of-operation",
+        Hold = "hold",
+        PrivilegeWithdrawn = "privilege-withdrawn",
+        BreakGlassEnded = "break-glass-ended",
     }
 
     /// Whether a new version is created to replace the revoked one.

@@ -58,14 +58,11 @@ pub enum ApprovalStage {
 }
 
 impl ApprovalStage {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Waiting => "waiting",
-            Self::Approved => "approved",
-            Self::Denied => "denied",
-            Self::Closed => "closed",
-        }
+    crate::enum_names! {
+        Waiting = "waiting",
+        Approved = "approved",
+        Denied = "denied",
+        Closed = "closed",
     }
 }
 

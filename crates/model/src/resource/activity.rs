@@ -50,15 +50,10 @@ pub enum Risk {
 }
 
 impl Risk {
-    pub const ALL: [Self; 3] = [Self::Low, Self::Elevated, Self::High];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Low => "low",
-            Self::Elevated => "elevated",
-            Self::High => "high",
-        }
+    crate::enum_names! {
+        Low = "low",
+        Elevated = "elevated",
+        High = "high",
     }
 }
 

@@ -59,15 +59,10 @@ pub enum Autonomy {
 }
 
 impl Autonomy {
-    pub const ALL: [Self; 3] = [Self::Scripted, Self::SemiAutonomous, Self::Autonomous];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Scripted => "scripted",
-            Self::SemiAutonomous => "semi-autonomous",
-            Self::Autonomous => "autonomous",
-        }
+    crate::enum_names! {
+        Scripted = "scripted",
+        SemiAutonomous = "semi-autonomous",
+        Autonomous = "autonomous",
     }
 
     /// The maximum ttl of a lease at this level, unless the template has an exception.

@@ -128,6 +128,13 @@ pub enum Misfire {
     Skip,
 }
 
+impl Misfire {
+    crate::enum_names! {
+        RunOnce = "run-once",
+        Skip = "skip",
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotationPolicy {
     /// The maximum time that the old version coexists with the new one.
@@ -163,6 +170,14 @@ pub enum OverlapEnd {
     Hold,
     /// Roll back to the old version.
     Abort,
+}
+
+impl OverlapEnd {
+    crate::enum_names! {
+        Hold = "hold",
+        Retire = "retire",
+        Abort = "abort",
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,12 +52,9 @@ pub enum Flow {
 }
 
 impl Flow {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Device => "device",
-            Self::Browser => "browser",
-        }
+    crate::enum_names! {
+        Device = "device",
+        Browser = "browser",
     }
 }
 

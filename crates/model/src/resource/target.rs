@@ -117,6 +117,12 @@ pub enum Alphabet {
 }
 
 impl Alphabet {
+    crate::enum_names! {
+        Alphanumeric = "alphanumeric",
+        UrlSafe = "url-safe",
+        Symbols = "symbols",
+    }
+
     /// The characters, all ASCII.
     #[must_use]
     pub const fn characters(self) -> &'static str {

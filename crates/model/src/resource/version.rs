@@ -105,14 +105,11 @@ impl VersionState {
         matches!(self, Self::Prepared | Self::Active | Self::Tainted)
     }
 
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Prepared => "prepared",
-            Self::Active => "active",
-            Self::Tainted => "tainted",
-            Self::Revoked => "revoked",
-            Self::Destroyed => "destroyed",
-        }
+    crate::enum_names! {
+        Prepared = "prepared",
+        Active = "active",
+        Tainted = "tainted",
+        Revoked = "revoked",
+        Destroyed = "destroyed",
     }
 }

@@ -26,13 +26,10 @@ pub enum Action {
 }
 
 impl Action {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Other => "use",
-        }
+    crate::enum_names! {
+        Read = "read",
+        Write = "write",
+        Other = "use",
     }
 }
 

@@ -20,12 +20,15 @@ pub enum Access {
 }
 
 impl Access {
+    /// The name of each variant.
+    pub const KINDS: [&str; 2] = ["template", "credential"];
+
     /// The kind and the name, such as `("template", "read-orders")`.
     #[must_use]
     pub fn parts(&self) -> (&'static str, &str) {
         match self {
-            Self::Template(name) => ("template", name.as_str()),
-            Self::Credential(name) => ("credential", name.as_str()),
+            Self::Template(name) => (Self::KINDS[0], name.as_str()),
+            Self::Credential(name) => (Self::KINDS[1], name.as_str()),
         }
     }
 }
@@ -83,14 +86,11 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Used => "used",
-            Self::Unused => "unused",
-            Self::Unknown => "unknown",
-            Self::Refused => "refused",
-        }
+    crate::enum_names! {
+        Used = "used",
+        Unused = "unused",
+        Unknown = "unknown",
+        Refused = "refused",
     }
 }
 

@@ -91,13 +91,10 @@ pub enum DataKeyState {
 }
 
 impl DataKeyState {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Retiring => "retiring",
-            Self::Destroyed => "destroyed",
-        }
+    crate::enum_names! {
+        Active = "active",
+        Retiring = "retiring",
+        Destroyed = "destroyed",
     }
 }
 
@@ -131,14 +128,11 @@ pub enum RootKeyState {
 }
 
 impl RootKeyState {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Held => "held",
-            Self::Active => "active",
-            Self::Leaving => "leaving",
-            Self::Retired => "retired",
-        }
+    crate::enum_names! {
+        Held = "held",
+        Active = "active",
+        Leaving = "leaving",
+        Retired = "retired",
     }
 }
 

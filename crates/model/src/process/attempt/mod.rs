@@ -46,21 +46,18 @@ pub enum Step {
 }
 
 impl Step {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Prepare => "prepare",
-            Self::Install => "install",
-            Self::Probe => "probe",
-            Self::Verify => "verify",
-            Self::Publish => "publish",
-            Self::Retire => "retire",
-            Self::Sever => "sever",
-            Self::ProveRefused => "prove-refused",
-            Self::Rollback => "rollback",
-            Self::Remove => "remove",
-            Self::Watch => "watch",
-        }
+    crate::enum_names! {
+        Prepare = "prepare",
+        Install = "install",
+        Probe = "probe",
+        Verify = "verify",
+        Publish = "publish",
+        Retire = "retire",
+        Sever = "sever",
+        ProveRefused = "prove-refused",
+        Rollback = "rollback",
+        Remove = "remove",
+        Watch = "watch",
     }
 }
 
@@ -205,15 +202,12 @@ impl FailureClass {
         }
     }
 
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Retryable => "retryable",
-            Self::RejectedByTarget => "rejected-by-target",
-            Self::WrongCredential => "wrong-credential",
-            Self::Unreachable => "unreachable",
-            Self::Permanent => "permanent",
-        }
+    crate::enum_names! {
+        Retryable = "retryable",
+        RejectedByTarget = "rejected-by-target",
+        WrongCredential = "wrong-credential",
+        Unreachable = "unreachable",
+        Permanent = "permanent",
     }
 }
 
@@ -309,14 +303,11 @@ pub enum PlaceStatus {
 }
 
 impl PlaceStatus {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Works => "works",
-            Self::Refused => "refused",
-            Self::NotReached => "not reached",
-            Self::CannotBeAsked => "cannot be asked",
-        }
+    crate::enum_names! {
+        Works = "works",
+        Refused = "refused",
+        NotReached = "not reached",
+        CannotBeAsked = "cannot be asked",
     }
 }
 
@@ -437,13 +428,10 @@ pub enum Liveness {
 }
 
 impl Liveness {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Live => "live",
-            Self::Refused => "refused",
-            Self::Absent => "absent",
-            Self::Unknown => "unknown",
-        }
+    crate::enum_names! {
+        Live = "live",
+        Refused = "refused",
+        Absent = "absent",
+        Unknown = "unknown",
     }
 }

@@ -243,23 +243,20 @@ pub enum GrantStage {
 }
 
 impl GrantStage {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Requested => "requested",
-            Self::Prepare => "prepare",
-            Self::Install => "install",
-            Self::Uncertain => "uncertain",
-            Self::Active => "active",
-            Self::Retire => "retire",
-            Self::Sever => "sever",
-            Self::ProveRefused => "prove-refused",
-            Self::Remove => "remove",
-            Self::AwaitingReview => "awaiting-review",
-            Self::Reviewed => "reviewed",
-            Self::Denied => "denied",
-            Self::Lapsed => "lapsed",
-        }
+    crate::enum_names! {
+        Requested = "requested",
+        Prepare = "prepare",
+        Install = "install",
+        Uncertain = "uncertain",
+        Active = "active",
+        Retire = "retire",
+        Sever = "sever",
+        ProveRefused = "prove-refused",
+        Remove = "remove",
+        AwaitingReview = "awaiting-review",
+        Reviewed = "reviewed",
+        Denied = "denied",
+        Lapsed = "lapsed",
     }
 
     /// The step a worker must perform in this stage.

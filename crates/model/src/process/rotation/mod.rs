@@ -224,23 +224,20 @@ pub enum Stage {
 }
 
 impl Stage {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Prepare => "prepare",
-            Self::Install => "install",
-            Self::Uncertain => "uncertain",
-            Self::Verify => "verify",
-            Self::Publish => "publish",
-            Self::Drain => "drain",
-            Self::Retire => "retire",
-            Self::Sever => "sever",
-            Self::ProveRefused => "prove-refused",
-            Self::Rollback => "rollback",
-            Self::Quarantined => "quarantined",
-            Self::Settled => "settled",
-            Self::Aborted => "aborted",
-        }
+    crate::enum_names! {
+        Prepare = "prepare",
+        Install = "install",
+        Uncertain = "uncertain",
+        Verify = "verify",
+        Publish = "publish",
+        Drain = "drain",
+        Retire = "retire",
+        Sever = "sever",
+        ProveRefused = "prove-refused",
+        Rollback = "rollback",
+        Quarantined = "quarantined",
+        Settled = "settled",
+        Aborted = "aborted",
     }
 
     #[must_use]

@@ -20,6 +20,9 @@ pub enum Strategy {
 }
 
 impl Strategy {
+    /// The name of each variant.
+    pub const NAMES: [&str; 3] = ["single-user", "alternating-users", "overlapping"];
+
     /// Returns the user for a new version, given the user of the current version.
     #[must_use]
     pub fn successor_of(&self, current: Option<&str>) -> &str {
@@ -57,9 +60,9 @@ impl Strategy {
     #[must_use]
     pub const fn as_str(&self) -> &'static str {
         match self {
-            Self::SingleUser { .. } => "single-user",
-            Self::AlternatingUsers { .. } => "alternating-users",
-            Self::Overlapping { .. } => "overlapping",
+            Self::SingleUser { .. } => Self::NAMES[0],
+            Self::AlternatingUsers { .. } => Self::NAMES[1],
+            Self::Overlapping { .. } => Self::NAMES[2],
         }
     }
 

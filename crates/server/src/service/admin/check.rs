@@ -2,7 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::{FieldError, resource::Kind, v1};
+use api::{
+    FieldError,
+    document::check::{EndpointKind, IssueWeight},
+    resource::Kind,
+    v1,
+};
 use futures::{StreamExt as _, stream};
 use model::{
     State,
@@ -12,7 +17,7 @@ use model::{
     process::attempt::Liveness,
     refusal::Code,
 };
-use provider_sdk::{Fault, IssueSeverity, Place, PreflightIssue};
+use provider_sdk::{Fault, IssueSeverity, Place, PlaceKind, PreflightIssue};
 use tokio::time::Instant;
 use workers::{
     steps::{RepairMode, StoreLook},
@@ -211,19 +216,28 @@ async fn record_login_check(
 
 fn to_wire(issue: &PreflightIssue) -> v1::Obstacle {
     let weight = match issue.severity {
-        IssueSeverity::Notice => "notice",
-        IssueSeverity::Missing => "missing",
-        IssueSeverity::Refused | IssueSeverity::LockedOut => "refused",
+        IssueSeverity::Notice => IssueWeight::Notice,
+        IssueSeverity::Missing => IssueWeight::Missing,
+        IssueSeverity::Refused | IssueSeverity::LockedOut => IssueWeight::Refused,
     };
     let mend = issue.fix.clone().unwrap_or_default();
-    v1::Obstacle { weight: weight.to_owned(), what: issue.message.clone(), mend }
+    v1::Obstacle { weight: weight.as_str().to_owned(), what: issue.message.clone(), mend }
 }
 
 fn place(place: &Place) -> v1::Place {
     let hindrance = place.hindrance.clone().unwrap_or_default();
-    v1::Place { name: place.name.clone(), kind: place.kind.as_str().to_owned(), hindrance }
+    let kind = match place.kind {
+        PlaceKind::Server => EndpointKind::Server,
+        PlaceKind::Account => EndpointKind::Account,
+        PlaceKind::ForConsumers => EndpointKind::ForConsumers,
+    };
+    v1::Place { name: place.name.clone(), kind: kind.as_str().to_owned(), hindrance }
 }
 
 fn unreachable(fault: &Fault) -> v1::Obstacle {
-    v1::Obstacle { weight: "unanswered".to_owned(), what: fault.message.clone(), mend: String::new() }
+    v1::Obstacle {
+        weight: IssueWeight::Unanswered.as_str().to_owned(),
+        what: fault.message.clone(),
+        mend: String::new(),
+    }
 }

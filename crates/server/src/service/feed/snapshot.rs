@@ -20,7 +20,7 @@ pub(super) fn snapshot(state: &State, subscription: &Subscription) -> v1::Snapsh
             VersionState::Active | VersionState::Tainted
                 if state.is_held(&version.credential, version.number) =>
             {
-                "held"
+                api::document::event::HELD
             }
             VersionState::Active | VersionState::Tainted => version.state.as_str(),
         };

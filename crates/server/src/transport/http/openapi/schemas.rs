@@ -82,6 +82,7 @@ fn for_request(mut schema: Schema) -> Value {
 fn for_response(mut schema: Schema) -> Value {
     let mut steps = RecursiveTransform(|schema: &mut Schema| {
         schema.remove("default");
+        allow_null_in_enum(schema);
         if schema.get("additionalProperties").is_some_and(|allowed| *allowed == false) {
             schema.remove("additionalProperties");
         }
