@@ -98,12 +98,13 @@ impl Index {
 
     pub(crate) fn add_credential(&mut self, row: &Credential) {
         self.credentials.insert((row.identity.clone(), row.name.clone()));
-        self.own_logins.extend(row.access_for.as_ref().map(|it| (it.system.clone(), row.name.clone())));
+        self.own_logins
+            .extend(row.settings.access_for.as_ref().map(|it| (it.system.clone(), row.name.clone())));
         for user in row.strategy.usernames() {
             self.users.insert((row.target.clone(), user.into()), row.name.clone());
         }
         for place in &row.stores {
-            self.places.insert((place.store.clone(), place.secret().into()), row.name.clone());
+            self.places.insert((place.store.clone(), place.path.as_str().into()), row.name.clone());
         }
         if let Some(shared) = &row.shared {
             self.reviews.insert((shared.ends, ReviewSubject::Credential(row.name.clone())));
@@ -112,14 +113,14 @@ impl Index {
 
     pub(crate) fn remove_credential(&mut self, row: &Credential) {
         self.credentials.remove(&(row.identity.clone(), row.name.clone()));
-        if let Some(access) = &row.access_for {
+        if let Some(access) = &row.settings.access_for {
             self.own_logins.remove(&access.system);
         }
         for user in row.strategy.usernames() {
             self.users.remove(&(row.target.clone(), user.into()));
         }
         for place in &row.stores {
-            self.places.remove(&(place.store.clone(), place.secret().into()));
+            self.places.remove(&(place.store.clone(), place.path.as_str().into()));
         }
         if let Some(shared) = &row.shared {
             self.reviews.remove(&(shared.ends, ReviewSubject::Credential(row.name.clone())));

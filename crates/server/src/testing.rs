@@ -330,9 +330,7 @@ pub(crate) fn adopt(cluster: &FakeCluster, keys: &Keyring, username: &str, value
         shared: None,
         adopt: Some(Adopt { username: username.to_owned(), version: 1, sealed }),
         unrotated: None,
-        access_for: None,
-        controls: None,
-        address: None,
+        settings: Default::default(),
     };
     cluster.apply("test", command.into()).unwrap();
 }

@@ -6,6 +6,7 @@ use cluster::sim::time;
 use model::{
     State,
     command::{Command, PutFreeze, PutSchedule, RemoveFreeze},
+    resource::schedule::ScheduleSettings,
     resource::{notification::Selector, schedule::Stagger},
     time::{Span, Time},
     timing::{Dates, Timing},
@@ -67,8 +68,11 @@ fn schedule(chance: &mut Chance) -> PutSchedule {
     let expression = chance.one_of(&WINDOWS).copied().filter(|_| chance.permille(500));
     PutSchedule {
         timing: Timing::Every { period: Span::seconds(chance.number(4..=12)), phase: Span(0) },
-        window: expression.map(|it| Timing::Cron { expression: it.into(), zone: "UTC".into() }),
-        stagger: chance.permille(300).then_some(Stagger { at_once: 1, gap: Span::seconds(2) }),
+        settings: ScheduleSettings {
+            window: expression.map(|it| Timing::Cron { expression: it.into(), zone: "UTC".into() }),
+            stagger: chance.permille(300).then_some(Stagger { at_once: 1, gap: Span::seconds(2) }),
+            ..Default::default()
+        },
         job_wait: Span::seconds(chance.number(1..=8)),
         ..setup::schedule(number, chance)
     }

@@ -73,9 +73,7 @@ pub(crate) fn commands(chance: &mut Chance) -> Vec<Command> {
                 channel: Channel::Feed,
                 labels: Default::default(),
                 silence: Default::default(),
-                environment: String::new(),
-                listen_only: false,
-                gate: false,
+                settings: Default::default(),
             }
             .into(),
         );
@@ -123,14 +121,16 @@ pub(crate) fn credential(number: u64, adopt: Option<Adopt>) -> PutCredential {
         identity: parsed("orders"),
         target: target_name(),
         strategy: strategy(number),
-        stores: vec![Placement { store: parsed(STORE), path: format!("credential/{number}") }],
+        stores: vec![Placement {
+            store: parsed(STORE),
+            path: format!("credential/{number}"),
+            keys: Default::default(),
+        }],
         workloads: Vec::new(),
         shared: None,
         adopt,
         unrotated: None,
-        access_for: None,
-        controls: None,
-        address: None,
+        settings: Default::default(),
     }
 }
 
@@ -150,12 +150,8 @@ pub(crate) fn schedule(number: u64, chance: &mut Chance) -> PutSchedule {
             max_attempts: u32::try_from(chance.number(2..=8)).unwrap_or(8),
             step_timeout: Span::seconds(chance.number(2..=6)),
         },
-        overlap_min: Span(0),
-        window: None,
-        stagger: None,
-        max_delay: Span(0),
+        settings: Default::default(),
         job_wait: Span(0),
-        overlap_quiet: Span(0),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The `Consumer` resource and its acknowledgements.
 
-use std::{collections::BTreeMap, mem};
+use std::collections::BTreeMap;
 
 use model::{
     State,
@@ -9,7 +9,7 @@ use model::{
     name::ConsumerName,
     refusal::Code,
     resource::{
-        consumer::{Channel, Consumer, Subscription, Webhook},
+        consumer::{Channel, Consumer, ConsumerSettings, Subscription, Webhook},
         labels::ByLabel,
     },
     table::Table,
@@ -17,9 +17,13 @@ use model::{
 };
 
 use super::{
-    self as document, Moment, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar,
+    self as document, Moment, Summary, Timestamp, Tone,
+    conversion::{conversions, read, write},
+    field::document,
+    kind::ResourceMessage,
+    scalar,
 };
-use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
+use crate::{FieldError, or_zero, v1};
 
 document! {
     /// A party that must act on events
@@ -153,105 +157,62 @@ const fn yes() -> bool {
     true
 }
 
-impl TryFrom<v1::Consumer> for PutConsumer {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::Consumer) -> Result<Self, FieldError> {
-        let mut subscription = wire.subscription.unwrap_or_default();
-        Ok(Self {
-            labels: mem::take(&mut subscription.labels),
-            silence: wire.silence.unwrap_or_default().into(),
-            name: parse("name", &wire.name)?,
-            owner: wire.owner,
-            environment: wire.environment,
-            listen_only: wire.listen_only,
-            gate: wire.gate,
-            subscription: subscription
-                .try_into()
-                .map_err(|error: FieldError| error.within("subscription"))?,
-            required: wire.required,
-            instances: wire.instances,
-            channel: match wire.webhook {
-                Some(webhook) => {
-                    Channel::Webhook(webhook.try_into().map_err(|error: FieldError| error.within("webhook"))?)
-                }
-                None => Channel::Feed,
-            },
-        })
+conversions! {
+    PutConsumer / Consumer <=> v1::Consumer {
+        name,
+        owner,
+        subscription,
+        labels = (|wire| Ok(wire.subscription.clone().unwrap_or_default().labels), write_labels),
+        required,
+        instances,
+        channel = (read_channel, |row, wire| wire.webhook = row.channel.webhook().map(Into::into)),
+        silence,
+        settings = ..,
     }
 }
 
-impl From<v1::Silence> for Silence {
-    fn from(wire: v1::Silence) -> Self {
-        Self {
-            contact: wire.contact,
-            revoked_within: Span(wire.revoked_within_ms),
-            rotated_within: Span(wire.rotated_within_ms),
-            tell_after: Span(wire.tell_after_ms),
-            suspend_after: Span(wire.suspend_after_ms),
-        }
+conversions! {
+    ConsumerSettings <=> v1::Consumer {
+        environment,
+        listen_only,
+        gate,
     }
 }
 
-impl From<&Silence> for v1::Silence {
-    fn from(row: &Silence) -> Self {
-        Self {
-            contact: row.contact.clone(),
-            revoked_within_ms: row.revoked_within.0,
-            rotated_within_ms: row.rotated_within.0,
-            tell_after_ms: row.tell_after.0,
-            suspend_after_ms: row.suspend_after.0,
-        }
+conversions! {
+    Subscription <=> v1::Subscription { all, credentials, targets, }
+}
+
+conversions! {
+    Silence <=> v1::Silence {
+        contact,
+        revoked_within = revoked_within_ms,
+        rotated_within = rotated_within_ms,
+        tell_after = tell_after_ms,
+        suspend_after = suspend_after_ms,
     }
 }
 
-impl TryFrom<v1::Webhook> for Webhook {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::Webhook) -> Result<Self, FieldError> {
-        let sign_with = (!wire.sign_with.is_empty()).then(|| parse("signWith", &wire.sign_with));
-        Ok(Self { url: wire.url, sign_with: sign_with.transpose()? })
+conversions! {
+    Webhook <=> v1::Webhook {
+        url,
+        sign_with = (|wire| read("signWith", &wire.sign_with), |row, wire| wire.sign_with = write(&row.sign_with)),
     }
 }
 
-impl From<&Webhook> for v1::Webhook {
-    fn from(row: &Webhook) -> Self {
-        let sign_with = row.sign_with.as_ref().map(ToString::to_string).unwrap_or_default();
-        Self { url: row.url.clone(), sign_with }
-    }
+fn read_channel(wire: &v1::Consumer) -> Result<Channel, FieldError> {
+    let webhook: Option<Webhook> = read("webhook", &wire.webhook)?;
+    Ok(webhook.map_or(Channel::Feed, Channel::Webhook))
 }
 
-impl TryFrom<v1::Subscription> for Subscription {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::Subscription) -> Result<Self, FieldError> {
-        Ok(Self {
-            all: wire.all,
-            credentials: parse_all("credentials", &wire.credentials)?,
-            targets: parse_all("targets", &wire.targets)?,
-        })
-    }
-}
-
-impl From<&Subscription> for v1::Subscription {
-    fn from(row: &Subscription) -> Self {
-        Self {
-            all: row.all,
-            credentials: row.credentials.iter().map(ToString::to_string).collect(),
-            targets: row.targets.iter().map(ToString::to_string).collect(),
-            ..Self::default()
-        }
-    }
-}
-
-fn subscription(row: &Consumer) -> v1::Subscription {
-    let subscription = v1::Subscription::from(&row.subscription);
+/// Shows the labels and the credentials that were named, in place of all credentials that match.
+fn write_labels(row: &Consumer, wire: &mut v1::Consumer) {
     let ByLabel { labels, named } = &row.by_label;
-    if labels.is_empty() {
-        return subscription;
+    if !labels.is_empty() {
+        let subscription = wire.subscription.get_or_insert_default();
+        subscription.credentials = write(named);
+        subscription.labels.clone_from(labels);
     }
-    let credentials = named.iter().map(ToString::to_string).collect();
-    v1::Subscription { credentials, labels: labels.clone(), ..subscription }
 }
 
 /// Converts a consumer to its message, counting the events that are outstanding at `now`.
@@ -264,10 +225,6 @@ pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
         oldest = oldest.or(Some(event.at));
     }
     v1::Consumer {
-        name: row.name.to_string(),
-        owner: row.owner.clone(),
-        subscription: Some(subscription(row)),
-        required: row.required,
         since_revision: row.since,
         delivered_up_to: row.delivered,
         received_up_to: row.received.cursor(),
@@ -276,19 +233,14 @@ pub fn to_wire(state: &State, row: &Consumer, now: Time) -> v1::Consumer {
         oldest_outstanding_ms: oldest.map_or(0, |at| now.since(at).0),
         last_answer_ms: or_zero(row.last_answer),
         overdue,
-        instances: row.instances,
-        webhook: row.channel.webhook().map(Into::into),
         undelivered: row.why_untold(),
-        silence: Some((&row.silence).into()),
         received_after_ms: row.received_after.0,
         enforced_after_ms: row.enforced_after.0,
         suspended: state.suspended_for(row, now).is_some(),
         excused_until_ms: or_zero(row.waived_until.values().max().copied()),
-        environment: row.environment.clone(),
-        listen_only: row.listen_only,
-        gate: row.gate,
         running_instances: state.running_instances(&row.name).map(str::to_owned).collect(),
         unenforced: state.unenforced_by(row).into_iter().map(ToString::to_string).collect(),
+        ..row.into()
     }
 }
 

@@ -10,16 +10,22 @@ use model::{
     process::attempt::{Liveness, PlaceStatus},
     refusal::Code,
     resource::credential::VersionState,
-    resource::credential::{ConsumerAddress, Controls, Credential, Exception, Placement, Strategy, Version},
+    resource::credential::{
+        ConsumerAddress, Controls, Credential, CredentialSettings, Exception, Placement, Strategy, Version,
+    },
     table::Table,
     time::Time,
 };
 
 use super::{
-    Date, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, names::names, renamed,
-    scalar,
+    Date, SecretRef, Summary, Timestamp, Tone,
+    conversion::{conversions, read, sealed_later, write},
+    field::document,
+    kind::ResourceMessage,
+    names::names,
+    renamed, scalar,
 };
-use crate::{FieldError, or_zero, parse, v1};
+use crate::{FieldError, or_zero, v1};
 
 /// How many of the newest versions are shown with a credential. Older versions are shown only if they are live.
 const VERSIONS_SHOWN: usize = 20;
@@ -172,33 +178,63 @@ fn single_user() -> String {
     "single-user".to_owned()
 }
 
-impl TryFrom<v1::Credential> for PutCredential {
-    type Error = FieldError;
-
-    /// Omits the adopted secret, which the server seals separately.
-    fn try_from(wire: v1::Credential) -> Result<Self, FieldError> {
-        let port = u16::try_from(wire.consumer_port).map_err(|_| {
-            FieldError::new("consumerPort", "must be at most 65535").with_code(Code::OutOfRange)
-        })?;
-        let address = ConsumerAddress { database: wire.database, host: wire.consumer_host, port };
-        Ok(Self {
-            address: (address != ConsumerAddress::default()).then(|| Box::new(address)),
-            name: parse("name", &wire.name)?,
-            identity: parse("identity", &wire.identity)?,
-            target: parse("target", &wire.target)?,
-            strategy: strategy(&wire.strategy, wire.usernames)?,
-            stores: wire.stores.iter().enumerate().map(placement).collect::<Result<_, _>>()?,
-            workloads: wire.workloads,
-            shared: wire.shared.map(Exception::from),
-            adopt: None,
-            unrotated: wire.unrotated.map(Exception::from),
-            access_for: match wire.access_for.as_str() {
-                "" => None,
-                text => Some(Box::new(crate::parse("accessFor", text)?)),
-            },
-            controls: wire.compensating_controls.map(|it| Box::new(it.into())),
-        })
+conversions! {
+    PutCredential / Credential <=> v1::Credential {
+        name,
+        identity,
+        target,
+        strategy = (|wire| strategy(&wire.strategy, wire.usernames.clone()), write_strategy),
+        stores,
+        workloads,
+        shared,
+        adopt = (sealed_later, |_, _| ()),
+        unrotated,
+        settings = ..,
     }
+}
+
+conversions! {
+    CredentialSettings <=> v1::Credential {
+        access_for = (
+            |wire| read("accessFor", &wire.access_for),
+            |row, wire| wire.access_for = write(&row.access_for),
+        ),
+        controls = compensating_controls,
+        address = (read_address, write_address),
+    }
+}
+
+conversions! {
+    Placement <=> v1::Placement {
+        store,
+        path = (read_path, |row, wire| wire.path.clone_from(&row.path)),
+        keys = (read_keys, |row, wire| wire.keys.clone_from(&row.keys)),
+    }
+}
+
+conversions! {
+    Exception <=> v1::SharedException { owner, reason, ends = ends_ms, }
+}
+
+conversions! {
+    Controls <=> v1::CompensatingControls { networks, privileges, report_use, unverified, }
+}
+
+fn read_address(wire: &v1::Credential) -> Result<Option<Box<ConsumerAddress>>, FieldError> {
+    let port = u16::try_from(wire.consumer_port)
+        .map_err(|_| FieldError::new("consumerPort", "must be at most 65535").with_code(Code::OutOfRange))?;
+    let address = ConsumerAddress { database: wire.database.clone(), host: wire.consumer_host.clone(), port };
+    Ok((address != ConsumerAddress::default()).then(|| Box::new(address)))
+}
+
+fn write_address(row: &CredentialSettings, wire: &mut v1::Credential) {
+    let ConsumerAddress { database, host, port } = row.address.as_deref().cloned().unwrap_or_default();
+    (wire.database, wire.consumer_host, wire.consumer_port) = (database, host, port.into());
+}
+
+fn write_strategy(row: &Credential, wire: &mut v1::Credential) {
+    wire.strategy = row.strategy.as_str().to_owned();
+    wire.usernames = row.strategy.usernames().into_iter().map(str::to_owned).collect();
 }
 
 /// Converts a credential to its message, with its newest versions and all live ones.
@@ -212,27 +248,12 @@ pub fn to_wire(state: &State, row: &Credential) -> v1::Credential {
         .map(|(_, version)| v1::Version { look: login_probe(state, version), ..v1::Version::from(version) })
         .collect();
     versions.reverse();
-    let address = row.address.as_deref().cloned().unwrap_or_default();
     v1::Credential {
-        database: address.database,
-        consumer_host: address.host,
-        consumer_port: address.port.into(),
-        name: row.name.to_string(),
-        identity: row.identity.to_string(),
-        target: row.target.to_string(),
-        strategy: row.strategy.as_str().to_owned(),
-        usernames: row.strategy.usernames().into_iter().map(str::to_owned).collect(),
-        stores: row.stores.iter().map(v1::Placement::from).collect(),
-        workloads: row.workloads.clone(),
-        shared: row.shared.as_deref().map(v1::SharedException::from),
-        adopt_password: String::new(),
         current_version: row.current.unwrap_or_default(),
         versions,
         rotation: row.rotation.map(|id| id.to_string()).unwrap_or_default(),
-        unrotated: row.unrotated.as_deref().map(v1::SharedException::from),
-        access_for: row.access_for.as_ref().map(ToString::to_string).unwrap_or_default(),
-        compensating_controls: row.controls.as_deref().cloned().map(v1::CompensatingControls::from),
         readers: state.readers_of(row).into_iter().map(ToString::to_string).collect(),
+        ..row.into()
     }
 }
 
@@ -259,38 +280,6 @@ fn login_probe(state: &State, version: &Version) -> Option<v1::Look> {
 impl From<&LoginCheck> for v1::Look {
     fn from(row: &LoginCheck) -> Self {
         Self { found: row.found.as_str().to_owned(), at_ms: row.at.0, note: row.note.clone() }
-    }
-}
-
-impl From<&Placement> for v1::Placement {
-    fn from(row: &Placement) -> Self {
-        Self { store: row.store.to_string(), path: row.secret().to_owned(), keys: row.keys() }
-    }
-}
-
-impl From<v1::SharedException> for Exception {
-    fn from(wire: v1::SharedException) -> Self {
-        Self { owner: wire.owner, reason: wire.reason, ends: Time(wire.ends_ms) }
-    }
-}
-
-impl From<&Exception> for v1::SharedException {
-    fn from(row: &Exception) -> Self {
-        Self { owner: row.owner.clone(), reason: row.reason.clone(), ends_ms: row.ends.0 }
-    }
-}
-
-impl From<v1::CompensatingControls> for Controls {
-    fn from(wire: v1::CompensatingControls) -> Self {
-        let v1::CompensatingControls { networks, privileges, report_use, unverified } = wire;
-        Self { networks, privileges, report_use, unverified }
-    }
-}
-
-impl From<Controls> for v1::CompensatingControls {
-    fn from(row: Controls) -> Self {
-        let Controls { networks, privileges, report_use, unverified } = row;
-        Self { networks, privileges, report_use, unverified }
     }
 }
 
@@ -345,29 +334,28 @@ fn strategy(name: &str, usernames: Vec<String>) -> Result<Strategy, FieldError> 
     }
 }
 
-fn placement((index, wire): (usize, &v1::Placement)) -> Result<Placement, FieldError> {
-    let within = |error: FieldError| error.within(format_args!("stores[{index}]"));
-    let store = parse("store", &wire.store).map_err(within)?;
+fn read_path(wire: &v1::Placement) -> Result<String, FieldError> {
     if wire.path.contains('\n') {
-        return Err(within(FieldError::new("path", "must be a single line")));
+        return Err(FieldError::new("path", "must be a single line"));
     }
+    Ok(wire.path.clone())
+}
+
+fn read_keys(wire: &v1::Placement) -> Result<BTreeMap<String, String>, FieldError> {
     let is_key =
         |key: &str| !key.is_empty() && key.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
     for (key, value) in &wire.keys {
         if !is_key(key) {
-            return Err(within(FieldError::new(
-                "keys",
-                "a key must consist of letters, digits, `_`, `-` and `.`",
-            )));
+            return Err(FieldError::new("keys", "a key must consist of letters, digits, `_`, `-` and `.`"));
         }
         if value.is_empty() || value.contains('\n') {
             let problem = format!(
                 "`{key}` must be a field such as `password`, or a single line that contains `{{{{password}}}}`"
             );
-            return Err(within(FieldError::new("keys", problem)));
+            return Err(FieldError::new("keys", problem));
         }
     }
-    Ok(Placement::new(store, &wire.path, &wire.keys))
+    Ok(wire.keys.clone())
 }
 
 #[cfg(test)]

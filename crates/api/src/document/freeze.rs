@@ -13,8 +13,10 @@ use model::{
     timing::Dates,
 };
 
-use super::{Moment, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, scalar};
-use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
+use super::{
+    Moment, Summary, Timestamp, Tone, conversion::conversions, field::document, kind::ResourceMessage, scalar,
+};
+use crate::{FieldError, or_zero, v1};
 
 document! {
     /// Dates on which schedules start no rotations; manual triggers and revocations still work
@@ -74,22 +76,28 @@ fn is_all(selector: &FreezeSelectorSpec) -> bool {
     *selector == FreezeSelectorSpec::default()
 }
 
-impl TryFrom<v1::Freeze> for PutFreeze {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::Freeze) -> Result<Self, FieldError> {
-        let v1::FreezeSelector { environments, owners, targets, labels } = wire.selector.unwrap_or_default();
-        let targets = parse_all("targets", &targets).map_err(|error| error.within("selector"))?;
-        Ok(Self {
-            name: parse("name", &wire.name)?,
-            owner: wire.owner,
-            reason: wire.reason,
-            dates: wire.dates.into_iter().map(|it| Dates { from: it.from, to: it.to }).collect(),
-            zone: if wire.time_zone.is_empty() { "UTC" } else { wire.time_zone.trim() }.to_owned(),
-            selector: Selector { environments, owners, targets },
-            labels,
-        })
+conversions! {
+    PutFreeze / Freeze <=> v1::Freeze {
+        selector,
+        labels = { selector.labels },
+        name,
+        owner,
+        reason,
+        dates,
+        zone = (read_zone, |row, wire| wire.time_zone.clone_from(&row.zone)),
     }
+}
+
+conversions! {
+    Selector <=> v1::FreezeSelector { environments, owners, targets, }
+}
+
+conversions! {
+    Dates <=> v1::FreezeDates { from, to, }
+}
+
+fn read_zone(wire: &v1::Freeze) -> Result<String, FieldError> {
+    Ok(if wire.time_zone.is_empty() { "UTC" } else { wire.time_zone.trim() }.to_owned())
 }
 
 impl ResourceMessage for v1::Freeze {
@@ -104,19 +112,12 @@ impl ResourceMessage for v1::Freeze {
     }
 
     fn of_row(_state: &State, row: &Freeze, now: Time) -> Self {
-        let v1::NotificationSelector { environments, owners, targets } = (&row.selector).into();
-        let dates = row.dates.iter().map(|it| v1::FreezeDates { from: it.from.clone(), to: it.to.clone() });
         let period = row.periods_from(now).next();
         Self {
-            name: row.name.to_string(),
-            owner: row.owner.clone(),
-            reason: row.reason.clone(),
-            dates: dates.collect(),
-            time_zone: row.zone.clone(),
-            selector: Some(v1::FreezeSelector { environments, owners, targets, labels: row.labels.clone() }),
             active: period.is_some_and(|it| it.start <= now),
             start_ms: or_zero(period.map(|it| it.start)),
             end_ms: or_zero(period.map(|it| it.end)),
+            ..row.into()
         }
     }
 

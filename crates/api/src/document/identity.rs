@@ -17,16 +17,17 @@ use model::{
 
 use super::{
     Date, Moment, Summary, Timestamp, Tone,
+    conversion::{conversions, read, write},
     field::document,
     kind::ResourceMessage,
     names::names,
     scalar,
-    template::{WindowSpec, window},
+    template::WindowSpec,
 };
 use crate::{
     FieldError,
     field_error::{parse_all, word, words},
-    or_zero, parse, v1,
+    or_zero, v1,
 };
 
 // All fields are optional here, so that the cluster can explain why a missing one is required.
@@ -96,17 +97,11 @@ document! {
     }
 }
 
-pub(super) const AUTONOMY: [(&str, Autonomy); 3] = [
-    ("scripted", Autonomy::Scripted),
-    ("semi-autonomous", Autonomy::SemiAutonomous),
-    ("autonomous", Autonomy::Autonomous),
-];
-
 const DECLARED: &str = "declared";
 /// The values of `tasks`, and whether each means that others declare the identity's tasks.
 const TASKS: [(&str, bool); 2] = [("own", false), (DECLARED, true)];
 
-fn declared_tasks(wire: &v1::Identity) -> Result<Option<Box<DeclaredTasks>>, FieldError> {
+fn read_declared_tasks(wire: &v1::Identity) -> Result<Option<Box<DeclaredTasks>>, FieldError> {
     if !wire.tasks.is_empty() && word("tasks", &wire.tasks, &TASKS)? {
         return Ok(Some(Box::new(DeclaredTasks { from: parse_all("tasksFrom", &wire.tasks_from)? })));
     }
@@ -115,11 +110,6 @@ fn declared_tasks(wire: &v1::Identity) -> Result<Option<Box<DeclaredTasks>>, Fie
     } else {
         Err(FieldError::new("tasksFrom", "requires `tasks: declared`"))
     }
-}
-
-/// Parses an autonomy level. An empty string yields `default`.
-pub(super) fn autonomy(text: &str, default: Autonomy) -> Result<Autonomy, FieldError> {
-    if text.is_empty() { Ok(default) } else { word("autonomy", text, &AUTONOMY) }
 }
 
 document! {
@@ -171,73 +161,45 @@ document! {
     }
 }
 
-impl From<v1::Authentication> for Authentication {
-    fn from(wire: v1::Authentication) -> Self {
-        let v1::Authentication { issuer, audience, claims, keys, certificate, authorities, .. } = wire;
-        Self { issuer, audience, claims, keys, certificate, authorities }
+conversions! {
+    PutIdentity / Identity <=> v1::Identity {
+        name,
+        declared_tasks = (read_declared_tasks, write_declared_tasks),
+        owner,
+        purpose,
+        workload,
+        environment,
+        review_by = review_by_ms,
+        authentication,
+        keys_from = (read_keys_from, write_keys_from),
+        autonomy = [autonomy unless Autonomy::Scripted],
+        hours,
     }
 }
 
-impl From<v1::KeySource> for KeySource {
-    fn from(v1::KeySource { url, ca_file, token_file, spiffe_id }: v1::KeySource) -> Self {
-        Self { url, ca_file, token_file, spiffe_id }
+conversions! {
+    Authentication <=> v1::Authentication { issuer, audience, claims, keys, certificate, authorities, }
+}
+
+conversions! {
+    KeySource <=> v1::KeySource { url, ca_file, token_file, spiffe_id, }
+}
+
+fn read_keys_from(wire: &v1::Identity) -> Result<Option<Box<KeySource>>, FieldError> {
+    let source = wire.authentication.as_ref().and_then(|it| it.keys_from.as_ref());
+    source.filter(|it| **it != v1::KeySource::default()).map(|it| read("keysFrom", it)).transpose()
+}
+
+fn write_keys_from(row: &Identity, wire: &mut v1::Identity) {
+    if let Some(authentication) = &mut wire.authentication {
+        authentication.keys_from = write(&row.keys_from);
     }
 }
 
-impl From<KeySource> for v1::KeySource {
-    fn from(KeySource { url, ca_file, token_file, spiffe_id }: KeySource) -> Self {
-        Self { url, ca_file, token_file, spiffe_id }
-    }
-}
-
-impl TryFrom<v1::Identity> for PutIdentity {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::Identity) -> Result<Self, FieldError> {
-        let keys_from = wire.authentication.as_ref().and_then(|it| it.keys_from.clone()).map(KeySource::from);
-        Ok(Self {
-            name: parse("name", &wire.name)?,
-            declared_tasks: declared_tasks(&wire)?,
-            owner: wire.owner,
-            purpose: wire.purpose,
-            workload: wire.workload,
-            environment: wire.environment,
-            review_by: Time(wire.review_by_ms),
-            authentication: wire.authentication.map(Into::into),
-            keys_from: keys_from.filter(|it| *it != KeySource::default()).map(Box::new),
-            autonomy: autonomy(&wire.autonomy, Autonomy::Scripted)?,
-            hours: wire.hours.as_ref().map(|it| window("hours", it).map(Box::new)).transpose()?,
-        })
-    }
-}
-
-impl From<&Identity> for v1::Identity {
-    fn from(row: &Identity) -> Self {
-        Self {
-            name: row.name.to_string(),
-            owner: row.owner.clone(),
-            purpose: row.purpose.clone(),
-            workload: row.workload.clone(),
-            environment: row.environment.clone(),
-            review_by_ms: row.review_by.0,
-            authentication: row.authentication.clone().map(|it| v1::Authentication {
-                issuer: it.issuer,
-                audience: it.audience,
-                claims: it.claims,
-                keys: it.keys,
-                certificate: it.certificate,
-                authorities: it.authorities,
-                keys_from: row.keys_from.as_deref().cloned().map(Into::into),
-            }),
-            tasks: row.declared_tasks.as_ref().map(|_| DECLARED.to_owned()).unwrap_or_default(),
-            tasks_from: row.declared_tasks.iter().flat_map(|it| &it.from).map(ToString::to_string).collect(),
-            hours: row.hours.as_deref().map(v1::Timing::from),
-            autonomy: match row.autonomy {
-                Autonomy::Scripted => String::new(),
-                it @ (Autonomy::SemiAutonomous | Autonomy::Autonomous) => it.as_str().to_owned(),
-            },
-            ..Self::default()
-        }
+fn write_declared_tasks(row: &Identity, wire: &mut v1::Identity) {
+    if let Some(tasks) = &row.declared_tasks {
+        wire.tasks = DECLARED.to_owned();
+        wire.tasks_from = write(&tasks.from);
     }
 }
 

@@ -11,6 +11,7 @@ pub mod check;
 pub mod cluster;
 pub mod consumer;
 pub mod consumer_job;
+pub(crate) mod conversion;
 pub mod credential;
 pub mod event;
 pub(crate) mod field;

@@ -8,16 +8,21 @@ use model::{
     finding,
     name::NotificationName,
     refusal::Code,
-    resource::notification::{Notification, Selector},
+    resource::notification::{Notification, NotificationSettings, Selector},
     table::Table,
-    time::{Span, Time},
+    time::Time,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use super::{
-    Moment, SecretRef, Summary, Timestamp, Tone, field::document, kind::ResourceMessage, names::names, scalar,
+    Moment, SecretRef, Summary, Timestamp, Tone,
+    conversion::{conversions, sealed_later},
+    field::document,
+    kind::ResourceMessage,
+    names::names,
+    scalar,
 };
-use crate::{FieldError, field_error::parse_all, or_zero, parse, v1};
+use crate::{or_zero, v1};
 
 document! {
     /// A channel that notifies people of findings
@@ -106,67 +111,27 @@ fn is_all(selector: &SelectorSpec) -> bool {
     *selector == SelectorSpec::default()
 }
 
-impl TryFrom<v1::Notification> for PutNotification {
-    type Error = FieldError;
-
-    /// Omits the access secrets, which the server seals separately.
-    fn try_from(wire: v1::Notification) -> Result<Self, FieldError> {
-        let selector = wire.selector.unwrap_or_default();
-        Ok(Self {
-            name: parse("name", &wire.name)?,
-            owner: wire.owner,
-            events: parse_all("events", &wire.events)?,
-            selector: selector.try_into().map_err(|error: FieldError| error.within("selector"))?,
-            kind: wire.kind,
-            params: wire.params,
-            access: None,
-            repeat_every: (wire.repeat_every_ms > 0).then_some(Span(wire.repeat_every_ms)),
-        })
+conversions! {
+    PutNotification / Notification <=> v1::Notification {
+        name,
+        owner,
+        settings = ..,
+        kind,
+        params,
+        access = (sealed_later, |row, wire| wire.has_access = row.access.is_some()),
+        repeat_every = repeat_every_ms,
     }
 }
 
-impl TryFrom<v1::NotificationSelector> for Selector {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::NotificationSelector) -> Result<Self, FieldError> {
-        Ok(Self {
-            environments: wire.environments,
-            owners: wire.owners,
-            targets: parse_all("targets", &wire.targets)?,
-        })
+conversions! {
+    NotificationSettings <=> v1::Notification {
+        events,
+        selector,
     }
 }
 
-impl From<&Selector> for v1::NotificationSelector {
-    fn from(row: &Selector) -> Self {
-        Self {
-            environments: row.environments.clone(),
-            owners: row.owners.clone(),
-            targets: row.targets.iter().map(ToString::to_string).collect(),
-        }
-    }
-}
-
-impl From<&Notification> for v1::Notification {
-    fn from(row: &Notification) -> Self {
-        let failure = row.failure.as_ref();
-        Self {
-            name: row.name.to_string(),
-            owner: row.owner.clone(),
-            events: row.events.iter().map(ToString::to_string).collect(),
-            selector: Some((&row.selector).into()),
-            kind: row.kind.clone(),
-            params: row.params.clone(),
-            access: BTreeMap::new(),
-            repeat_every_ms: row.repeat_every.map_or(0, |span| span.0),
-            has_access: row.access.is_some(),
-            holding: u32::try_from(row.told.len()).unwrap_or(u32::MAX),
-            last_told_ms: or_zero(row.last_told),
-            failure: failure.map(|failure| failure.why.clone()).unwrap_or_default(),
-            failed_attempts: failure.map_or(0, |failure| failure.attempts),
-            failed_ms: or_zero(failure.map(|failure| failure.at)),
-        }
-    }
+conversions! {
+    Selector <=> v1::NotificationSelector { environments, owners, targets, }
 }
 
 impl ResourceMessage for v1::Notification {
@@ -181,7 +146,15 @@ impl ResourceMessage for v1::Notification {
     }
 
     fn of_row(_state: &State, row: &Notification, _now: Time) -> Self {
-        row.into()
+        let failure = row.failure.as_ref();
+        Self {
+            holding: u32::try_from(row.told.len()).unwrap_or(u32::MAX),
+            last_told_ms: or_zero(row.last_told),
+            failure: failure.map(|failure| failure.why.clone()).unwrap_or_default(),
+            failed_attempts: failure.map_or(0, |failure| failure.attempts),
+            failed_ms: or_zero(failure.map(|failure| failure.at)),
+            ..row.into()
+        }
     }
 
     fn removal(name: NotificationName) -> Command {

@@ -12,8 +12,8 @@ use model::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Summary, Timestamp, field::document, kind::ResourceMessage};
-use crate::{FieldError, parse, v1};
+use super::{Summary, Timestamp, conversion::conversions, field::document, kind::ResourceMessage};
+use crate::v1;
 
 document! {
     /// Rules that each request must pass in addition to the role check
@@ -55,18 +55,8 @@ pub struct PolicyToTry {
     pub policy: String,
 }
 
-impl TryFrom<v1::Policy> for PutPolicy {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::Policy) -> Result<Self, FieldError> {
-        Ok(Self { name: parse("name", &wire.name)?, text: wire.policy })
-    }
-}
-
-impl From<&Policy> for v1::Policy {
-    fn from(row: &Policy) -> Self {
-        Self { name: row.name.to_string(), policy: row.text.clone() }
-    }
+conversions! {
+    PutPolicy / Policy <=> v1::Policy { name, text = policy, }
 }
 
 impl ResourceMessage for v1::Policy {

@@ -5,7 +5,7 @@ use model::{
     command::{Command, PutSchedule, RemoveSchedule},
     name::ScheduleName,
     refusal::Code,
-    resource::schedule::{Misfire, OverlapEnd, RotationPolicy, Schedule, Stagger},
+    resource::schedule::{Misfire, OverlapEnd, RotationPolicy, Schedule, ScheduleSettings, Stagger},
     table::Table,
     time::{Span, Time},
     timing::{self, Timing},
@@ -16,23 +16,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Moment, ReadSecret, Summary, Timestamp, Tone,
+    conversion::conversions,
     field::{IntoWire, document, from_wire},
     kind::ResourceMessage,
     names::names,
     renamed::ClearDeprecated,
     scalar,
-    template::{WindowSpec, window},
+    template::WindowSpec,
 };
-use crate::{
-    FieldError,
-    field_error::{word, words},
-    or_zero, parse, v1,
-};
+use crate::{FieldError, or_zero, parse, v1};
 
 const STAGGER_GAP: Span = Span::minutes(1);
-const MISFIRES: [(&str, Misfire); 2] = [("run-once", Misfire::RunOnce), ("skip", Misfire::Skip)];
-const OVERLAP_ENDS: [(&str, OverlapEnd); 3] =
-    [("hold", OverlapEnd::Hold), ("retire", OverlapEnd::Retire), ("abort", OverlapEnd::Abort)];
 
 document! {
     /// When a credential must rotate
@@ -180,26 +174,7 @@ pub fn declared(
     let name: ScheduleName = parse("name", &wire.name)?;
     let wire_timing = wire.timing.as_ref().ok_or_else(|| FieldError::missing("timing"))?;
     let timing = timing(wire_timing, floor, now).map_err(|error| error.within("timing"))?;
-    Ok(PutSchedule {
-        credential: parse("credential", &wire.credential)?,
-        timing: if given_phase(wire_timing).is_some() { timing } else { spread(timing, &name, old) },
-        name,
-        jitter: Span(wire.jitter_ms),
-        misfire: match wire.misfire.as_str() {
-            "" => Misfire::RunOnce,
-            text => word("misfire", text, &MISFIRES)?,
-        },
-        policy: policy(wire.policy.as_ref()).map_err(|error| error.within("policy"))?,
-        overlap_min: Span(wire.policy.as_ref().map_or(0, |policy| policy.overlap_min_ms)),
-        window: wire.window.as_ref().map(|it| window("window", it)).transpose()?,
-        stagger: wire.stagger.as_ref().map(|it| Stagger {
-            at_once: it.at_once,
-            gap: if it.gap_ms == 0 { STAGGER_GAP } else { Span(it.gap_ms) },
-        }),
-        max_delay: Span(wire.max_delay_ms),
-        job_wait: Span(wire.policy.as_ref().map_or(0, |policy| policy.job_wait_ms)),
-        overlap_quiet: Span(wire.policy.as_ref().map_or(0, |policy| policy.overlap_quiet_ms)),
-    })
+    read_schedule(wire, if given_phase(wire_timing).is_some() { timing } else { spread(timing, &name, old) })
 }
 
 /// Derives the phase of a new interval from the schedule's name, so that schedules with equal intervals do not fire in
@@ -243,35 +218,41 @@ pub fn timing(wire: &v1::Timing, floor: Span, now: Time) -> Result<Timing, Field
     }
 }
 
-impl From<&Schedule> for v1::Schedule {
-    fn from(row: &Schedule) -> Self {
-        Self {
-            name: row.name.to_string(),
-            credential: row.credential.to_string(),
-            timing: Some((&row.timing).into()),
-            jitter_ms: row.jitter.0,
-            misfire: match row.misfire {
-                Misfire::RunOnce => "run-once",
-                Misfire::Skip => "skip",
-            }
-            .to_owned(),
-            policy: Some(v1::RotationPolicy {
-                overlap_min_ms: row.overlap_min.0,
-                job_wait_ms: row.job_wait.0,
-                overlap_quiet_ms: row.overlap_quiet.0,
-                ..(&row.policy).into()
-            }),
-            paused_reason: row.paused.clone().unwrap_or_default(),
-            paused: row.paused.is_some(),
-            next_ms: or_zero(row.fires_at()),
-            last_ms: or_zero(row.last),
-            window: row.window.as_ref().map(v1::Timing::from),
-            stagger: row.stagger.map(|it| v1::Stagger { at_once: it.at_once, gap_ms: it.gap.0 }),
-            max_delay_ms: row.max_delay.0,
-            paused_until_ms: or_zero(row.paused_until),
-            deferred_by: String::new(),
-        }
+conversions! {
+    PutSchedule / Schedule <=> v1::Schedule, fn read_schedule(checked_timing: Timing) {
+        name,
+        credential,
+        timing = (|_| Ok(checked_timing), |row, wire| wire.timing = Some((&row.timing).into())),
+        jitter = jitter_ms,
+        misfire = [misfire or Misfire::RunOnce],
+        policy,
+        job_wait = { policy.job_wait_ms },
+        settings = ..,
     }
+}
+
+conversions! {
+    ScheduleSettings <=> v1::Schedule {
+        overlap_min = { policy.overlap_min_ms },
+        window,
+        stagger,
+        max_delay = max_delay_ms,
+        overlap_quiet = { policy.overlap_quiet_ms },
+    }
+}
+
+conversions! {
+    RotationPolicy <=> v1::RotationPolicy {
+        overlap_max = [overlap_max_ms or RotationPolicy::default().overlap_max],
+        on_overlap_end = [on_overlap_end or RotationPolicy::default().on_overlap_end],
+        ack_within = [ack_within_ms or RotationPolicy::default().ack_within],
+        max_attempts = [max_attempts or RotationPolicy::default().max_attempts],
+        step_timeout = [step_timeout_ms or RotationPolicy::default().step_timeout],
+    }
+}
+
+conversions! {
+    Stagger <=> v1::Stagger { at_once, gap = [gap_ms or STAGGER_GAP], }
 }
 
 impl From<&Timing> for v1::Timing {
@@ -283,26 +264,6 @@ impl From<&Timing> for v1::Timing {
             Timing::Cron { expression, zone } => {
                 Self { cron: expression.clone(), time_zone: zone.clone(), ..Self::default() }
             }
-        }
-    }
-}
-
-impl From<&RotationPolicy> for v1::RotationPolicy {
-    fn from(policy: &RotationPolicy) -> Self {
-        Self {
-            overlap_max_ms: policy.overlap_max.0,
-            on_overlap_end: match policy.on_overlap_end {
-                OverlapEnd::Hold => "hold",
-                OverlapEnd::Retire => "retire",
-                OverlapEnd::Abort => "abort",
-            }
-            .to_owned(),
-            ack_within_ms: policy.ack_within.0,
-            max_attempts: policy.max_attempts,
-            step_timeout_ms: policy.step_timeout.0,
-            overlap_min_ms: 0,
-            job_wait_ms: 0,
-            overlap_quiet_ms: 0,
         }
     }
 }
@@ -327,7 +288,15 @@ impl ResourceMessage for v1::Schedule {
     fn of_row(state: &State, row: &Schedule, now: Time) -> Self {
         let (next, by) = state.next_start(row, now).unzip();
         let deferred_by = by.flatten().map(|by| by.to_string()).unwrap_or_default();
-        Self { next_ms: or_zero(next), deferred_by, ..row.into() }
+        Self {
+            paused: row.paused.is_some(),
+            paused_reason: row.paused.clone().unwrap_or_default(),
+            paused_until_ms: or_zero(row.paused_until),
+            next_ms: or_zero(next),
+            last_ms: or_zero(row.last),
+            deferred_by,
+            ..row.into()
+        }
     }
 
     fn removal(name: ScheduleName) -> Command {
@@ -361,22 +330,6 @@ impl ResourceMessage for v1::Schedule {
             ..Summary::default()
         }
     }
-}
-
-fn policy(wire: Option<&v1::RotationPolicy>) -> Result<RotationPolicy, FieldError> {
-    let default = RotationPolicy::default();
-    let Some(wire) = wire else { return Ok(default) };
-    let span = |given: u64, default: Span| if given == 0 { default } else { Span(given) };
-    Ok(RotationPolicy {
-        overlap_max: span(wire.overlap_max_ms, default.overlap_max),
-        on_overlap_end: match wire.on_overlap_end.as_str() {
-            "" => default.on_overlap_end,
-            text => word("on_overlap_end", text, &OVERLAP_ENDS)?,
-        },
-        ack_within: span(wire.ack_within_ms, default.ack_within),
-        max_attempts: if wire.max_attempts == 0 { default.max_attempts } else { wire.max_attempts },
-        step_timeout: span(wire.step_timeout_ms, default.step_timeout),
-    })
 }
 
 #[cfg(test)]
@@ -445,12 +398,8 @@ mod tests {
             paused: None,
             next: Some(NOW),
             last: None,
-            overlap_min: put.overlap_min,
-            window: None,
-            stagger: None,
-            max_delay: put.max_delay,
+            settings: put.settings,
             job_wait: put.job_wait,
-            overlap_quiet: put.overlap_quiet,
             paused_until: None,
             deferral: None,
         };
@@ -466,9 +415,8 @@ mod tests {
 
     #[test]
     fn omitted_policy_fields_take_the_default() {
-        assert_eq!(policy(None), Ok(RotationPolicy::default()));
-        assert_eq!(policy(Some(&v1::RotationPolicy::default())), Ok(RotationPolicy::default()));
+        assert_eq!(RotationPolicy::try_from(v1::RotationPolicy::default()), Ok(RotationPolicy::default()));
         let written = v1::RotationPolicy::from(&RotationPolicy::default());
-        assert_eq!(policy(Some(&written)), Ok(RotationPolicy::default()));
+        assert_eq!(RotationPolicy::try_from(written), Ok(RotationPolicy::default()));
     }
 }

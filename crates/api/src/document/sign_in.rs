@@ -13,8 +13,15 @@ use model::{
     time::{Span, Time},
 };
 
-use super::{SecretRef, Summary, field::document, kind::ResourceMessage, names::names, scalar};
-use crate::{FieldError, parse, v1};
+use super::{
+    SecretRef, Summary,
+    conversion::{conversions, sealed_later},
+    field::document,
+    kind::ResourceMessage,
+    names::names,
+    scalar,
+};
+use crate::{FieldError, v1};
 
 /// Defaults that match common providers.
 const SCOPE: &str = "openid email groups";
@@ -72,54 +79,28 @@ pub fn scope_for<'a>(declared: &'a str, supported: &[String]) -> &'a str {
     if declared == SCOPE && lacks_groups { "openid email" } else { declared }
 }
 
-impl TryFrom<v1::SignIn> for PutSignIn {
-    type Error = FieldError;
-
-    /// Omits the client secret, which the server seals separately.
-    fn try_from(wire: v1::SignIn) -> Result<Self, FieldError> {
-        let or_default =
-            |text: String, default: &str| if text.is_empty() { default.to_owned() } else { text };
-        let role = |(group, role): (String, String)| Ok((group, parse::<Role>("roles", &role)?));
-        let flow = [Flow::Device, Flow::Browser].into_iter().find(|flow| flow.as_str() == wire.flow);
-        if flow.is_none() && !wire.flow.is_empty() {
-            return Err(FieldError::new("flow", "use `device` or `browser`, or leave it out for both"));
-        }
-        Ok(Self {
-            name: parse("name", &wire.name)?,
-            issuer: wire.issuer,
-            client_id: wire.client_id,
-            scope: or_default(wire.scope, SCOPE),
-            name_claim: or_default(wire.name_claim, NAME_CLAIM),
-            groups_claim: or_default(wire.groups_claim, GROUPS_CLAIM),
-            roles: wire.roles.into_iter().map(role).collect::<Result<_, FieldError>>()?,
-            lasts: if wire.lasts_ms == 0 { LASTS } else { Span(wire.lasts_ms) },
-            keys: wire.keys,
-            client_secret: None,
-            flow,
-        })
+conversions! {
+    PutSignIn / SignIn <=> v1::SignIn {
+        flow = (read_flow, |row, wire| wire.flow = row.flow.map(Flow::as_str).unwrap_or_default().to_owned()),
+        name,
+        issuer,
+        client_id,
+        scope = [scope unless SCOPE.to_owned()],
+        name_claim = [name_claim unless NAME_CLAIM.to_owned()],
+        groups_claim = [groups_claim unless GROUPS_CLAIM.to_owned()],
+        roles,
+        lasts = [lasts_ms unless LASTS],
+        keys,
+        client_secret = (sealed_later, |row, wire| wire.has_client_secret = row.client_secret.is_some()),
     }
 }
 
-impl From<&SignIn> for v1::SignIn {
-    fn from(row: &SignIn) -> Self {
-        let unless_default =
-            |text: &String, default: &str| if text == default { String::new() } else { text.clone() };
-        let role = |(group, role): (&String, &Role)| (group.clone(), role.as_str().to_owned());
-        Self {
-            name: row.name.to_string(),
-            issuer: row.issuer.clone(),
-            client_id: row.client_id.clone(),
-            scope: unless_default(&row.scope, SCOPE),
-            name_claim: unless_default(&row.name_claim, NAME_CLAIM),
-            groups_claim: unless_default(&row.groups_claim, GROUPS_CLAIM),
-            roles: row.roles.iter().map(role).collect(),
-            lasts_ms: if row.lasts == LASTS { 0 } else { row.lasts.0 },
-            keys: row.keys.clone(),
-            client_secret: String::new(),
-            has_client_secret: row.client_secret.is_some(),
-            flow: row.flow.map(Flow::as_str).unwrap_or_default().to_owned(),
-        }
+fn read_flow(wire: &v1::SignIn) -> Result<Option<Flow>, FieldError> {
+    let flow = Flow::ALL.into_iter().find(|flow| flow.as_str() == wire.flow);
+    if flow.is_none() && !wire.flow.is_empty() {
+        return Err(FieldError::new("flow", "use `device` or `browser`, or leave it out for both"));
     }
+    Ok(flow)
 }
 
 impl ResourceMessage for v1::SignIn {

@@ -12,8 +12,14 @@ use model::{
     time::Time,
 };
 
-use super::{SecretRef, Summary, field::document, kind::ResourceMessage, scalar};
-use crate::{FieldError, parse, v1};
+use super::{
+    SecretRef, Summary,
+    conversion::{conversions, sealed_later},
+    field::document,
+    kind::ResourceMessage,
+    scalar,
+};
+use crate::v1;
 
 document! {
     /// A system from which consumers read credential values
@@ -37,24 +43,12 @@ document! {
     }
 }
 
-impl TryFrom<v1::Store> for PutStore {
-    type Error = FieldError;
-
-    /// Omits the access secrets, which the server seals separately.
-    fn try_from(wire: v1::Store) -> Result<Self, FieldError> {
-        Ok(Self { name: parse("name", &wire.name)?, kind: wire.kind, params: wire.params, access: None })
-    }
-}
-
-impl From<&Store> for v1::Store {
-    fn from(row: &Store) -> Self {
-        Self {
-            name: row.name.to_string(),
-            kind: row.kind.clone(),
-            params: row.params.clone(),
-            access: BTreeMap::new(),
-            has_access: row.access.is_some(),
-        }
+conversions! {
+    PutStore / Store <=> v1::Store {
+        name,
+        kind,
+        params,
+        access = (sealed_later, |row, wire| wire.has_access = row.access.is_some()),
     }
 }
 

@@ -12,18 +12,15 @@ use model::{
     time::Time,
 };
 
-use super::{SecretRef, Summary, field::document, kind::ResourceMessage, names::names, scalar};
-use crate::{
-    FieldError,
-    field_error::{word, words},
-    parse, v1,
+use super::{
+    SecretRef, Summary,
+    conversion::{conversions, sealed_later},
+    field::document,
+    kind::ResourceMessage,
+    names::names,
+    scalar,
 };
-
-const ALPHABETS: [(&str, Alphabet); 3] = [
-    ("alphanumeric", Alphabet::Alphanumeric),
-    ("url-safe", Alphabet::UrlSafe),
-    ("symbols", Alphabet::Symbols),
-];
+use crate::{FieldError, v1};
 
 document! {
     /// A system that accepts credentials
@@ -74,40 +71,32 @@ document! {
     }
 }
 
-impl TryFrom<v1::Target> for PutTarget {
-    type Error = FieldError;
-
-    /// Omits the administrative secret, which the server seals separately.
-    fn try_from(wire: v1::Target) -> Result<Self, FieldError> {
-        Ok(Self {
-            name: parse("name", &wire.name)?,
-            provider: wire.provider,
-            params: wire.params,
-            admin: None,
-            secrets: secret_policy(wire.secrets.as_ref()).map_err(|error| error.within("secrets"))?,
-            break_glass_roles: wire.break_glass_roles,
-            network: (!wire.network.is_empty()).then(|| parse("network", &wire.network)).transpose()?,
-            profile: None,
-        })
+conversions! {
+    PutTarget / Target <=> v1::Target {
+        name,
+        provider,
+        params,
+        admin = (sealed_later, |row, wire| wire.has_admin_password = row.admin.is_some()),
+        secrets,
+        break_glass_roles,
+        network,
+        // The server fills this in from the provider.
+        profile = (|_| Ok(None), |_, _| ()),
     }
 }
 
-impl From<&Target> for v1::Target {
-    fn from(row: &Target) -> Self {
-        Self {
-            name: row.name.to_string(),
-            provider: row.provider.clone(),
-            params: row.params.clone(),
-            admin_password: String::new(),
-            access: BTreeMap::new(),
-            secrets: Some(v1::SecretPolicy {
-                length: row.secrets.length.into(),
-                alphabet: alphabet_name(row.secrets.alphabet).to_owned(),
-            }),
-            break_glass_roles: row.break_glass_roles.clone(),
-            has_admin_password: row.admin.is_some(),
-            network: row.network.as_ref().map(ToString::to_string).unwrap_or_default(),
-        }
+conversions! {
+    SecretPolicy <=> v1::SecretPolicy {
+        length = (read_length, |row, wire| wire.length = row.length.into()),
+        alphabet = [alphabet or SecretPolicy::default().alphabet],
+    }
+}
+
+fn read_length(wire: &v1::SecretPolicy) -> Result<u16, FieldError> {
+    match wire.length {
+        0 => Ok(SecretPolicy::default().length),
+        length => u16::try_from(length)
+            .map_err(|_| FieldError::new("length", "must be between 16 and 256").with_code(Code::OutOfRange)),
     }
 }
 
@@ -151,46 +140,14 @@ impl ResourceMessage for v1::Target {
     }
 }
 
-fn secret_policy(wire: Option<&v1::SecretPolicy>) -> Result<SecretPolicy, FieldError> {
-    let default = SecretPolicy::default();
-    let Some(wire) = wire else { return Ok(default) };
-    let length = match wire.length {
-        0 => default.length,
-        length => u16::try_from(length).map_err(|_| {
-            FieldError::new("length", "must be between 16 and 256").with_code(Code::OutOfRange)
-        })?,
-    };
-    let alphabet = match wire.alphabet.as_str() {
-        "" => default.alphabet,
-        text => word("alphabet", text, &ALPHABETS)?,
-    };
-    Ok(SecretPolicy { length, alphabet })
-}
-
-const fn alphabet_name(alphabet: Alphabet) -> &'static str {
-    match alphabet {
-        Alphabet::Alphanumeric => "alphanumeric",
-        Alphabet::UrlSafe => "url-safe",
-        Alphabet::Symbols => "symbols",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn absent_secret_policies_take_the_default() {
-        assert_eq!(secret_policy(None), Ok(SecretPolicy::default()));
-        assert_eq!(secret_policy(Some(&v1::SecretPolicy::default())), Ok(SecretPolicy::default()));
+        assert_eq!(SecretPolicy::try_from(v1::SecretPolicy::default()), Ok(SecretPolicy::default()));
         let wire = v1::SecretPolicy { length: 70_000, alphabet: String::new() };
-        assert!(secret_policy(Some(&wire)).is_err());
-    }
-
-    #[test]
-    fn every_alphabet_is_read_back_as_written() {
-        for (name, alphabet) in ALPHABETS {
-            assert_eq!(alphabet_name(alphabet), name);
-        }
+        assert!(SecretPolicy::try_from(wire).is_err());
     }
 }

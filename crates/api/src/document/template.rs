@@ -1,15 +1,13 @@
 //! The `LeaseTemplate` resource.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     State,
     command::{Command, PutLeaseTemplate, RemoveLeaseTemplate},
     name::TemplateName,
     refusal::Code,
-    resource::{
-        credential::Exception, identity::Autonomy, permissions::Permissions, template::LeaseTemplate,
-    },
+    resource::{identity::Autonomy, permissions::Permissions, template::LeaseTemplate},
     table::Table,
     time::{Span, Time},
     timing::{self, Timing},
@@ -21,18 +19,14 @@ use serde::{
 
 use super::{
     ReadSecret, Summary,
+    conversion::{ReadField, WriteField, conversions},
     credential::SharedExceptionSpec,
     field::{FromWire, IntoWire, document},
-    identity::{AUTONOMY, autonomy},
     kind::ResourceMessage,
     names::names,
     scalar, schedule,
 };
-use crate::{
-    FieldError,
-    field_error::{parse_all, words},
-    parse, v1,
-};
+use crate::{FieldError, v1};
 
 document! {
     /// What may be leased: one role, or access to specific data, at one target
@@ -94,7 +88,7 @@ document! {
 
 /// A protobuf map cannot have lists or maps as values, so each value is wrapped in a message with one field.
 macro_rules! by_table {
-    ($($type:ty: $wire:ident.$field:ident;)*) => {$(
+    ($($type:ty, $model:ty: $wire:ident.$field:ident;)*) => {$(
         impl FromWire<BTreeMap<String, v1::$wire>> for BTreeMap<String, $type> {
             fn from_wire(wire: &BTreeMap<String, v1::$wire>) -> Self {
                 wire.iter().map(|(table, it)| (table.clone(), it.$field.clone())).collect()
@@ -106,12 +100,24 @@ macro_rules! by_table {
                 Ok(self.into_iter().map(|(table, $field)| (table, v1::$wire { $field })).collect())
             }
         }
+
+        impl ReadField<v1::$wire> for $model {
+            fn read_field(field: &str, wire: &v1::$wire) -> Result<Self, FieldError> {
+                ReadField::read_field(field, &wire.$field)
+            }
+        }
+
+        impl WriteField<v1::$wire> for $model {
+            fn to_field(&self) -> v1::$wire {
+                v1::$wire { $field: self.to_field() }
+            }
+        }
     )*};
 }
 
 by_table! {
-    Vec<String>: ColumnList.names;
-    BTreeMap<String, String>: RowFilter.equals;
+    Vec<String>, BTreeSet<String>: ColumnList.names;
+    BTreeMap<String, String>, BTreeMap<String, String>: RowFilter.equals;
 }
 
 document! {
@@ -128,13 +134,23 @@ document! {
 /// A fixed instant in the past. Every valid window opens at least once after it.
 const LONG_AGO: Time = Time(1_600_000_000_000);
 
-pub(super) fn window(field: &str, wire: &v1::Timing) -> Result<Timing, FieldError> {
-    let every_minute = wire.cron.trim_start().starts_with("* ");
-    if !every_minute {
-        let problem = "must begin with `*` to cover every minute of its hours, as in `* 8-17 * * mon-fri`";
-        return Err(FieldError::new("cron", problem).within(field).with_code(Code::InvalidTiming));
+/// Reads a window. The timing of a schedule is read by [`schedule::declared`].
+impl ReadField<v1::Timing> for Timing {
+    fn read_field(field: &str, wire: &v1::Timing) -> Result<Self, FieldError> {
+        let every_minute = wire.cron.trim_start().starts_with("* ");
+        if !every_minute {
+            let problem =
+                "must begin with `*` to cover every minute of its hours, as in `* 8-17 * * mon-fri`";
+            return Err(FieldError::new("cron", problem).within(field).with_code(Code::InvalidTiming));
+        }
+        schedule::timing(wire, timing::PERIOD_FLOOR, LONG_AGO).map_err(|error| error.within(field))
     }
-    schedule::timing(wire, timing::PERIOD_FLOOR, LONG_AGO).map_err(|error| error.within(field))
+}
+
+impl WriteField<v1::Timing> for Timing {
+    fn to_field(&self) -> v1::Timing {
+        self.into()
+    }
 }
 
 #[derive(Deserialize)]
@@ -159,83 +175,34 @@ const fn is_zero(count: &u32) -> bool {
     *count == 0
 }
 
-impl TryFrom<v1::LeaseTemplate> for PutLeaseTemplate {
-    type Error = FieldError;
-
-    fn try_from(wire: v1::LeaseTemplate) -> Result<Self, FieldError> {
-        let role = match (wire.role.is_empty(), &wire.may) {
-            (false, _) => wire.role,
-            (true, Some(_)) => wire.name.clone(),
-            (true, None) => {
-                let problem = "is missing: name a role at the target, or the data in `may`";
-                return Err(FieldError::new("role", problem).with_code(Code::TextRequired));
-            }
-        };
-        Ok(Self {
-            name: parse("name", &wire.name)?,
-            target: parse("target", &wire.target)?,
-            role,
-            max_ttl: Span(wire.max_ttl_ms),
-            identities: parse_all("identities", &wire.identities)?,
-            at_once: wire.at_once,
-            per_minute: wire.per_minute,
-            window: wire.window.as_ref().map(|it| window("window", it)).transpose()?,
-            autonomy: autonomy(&wire.autonomy, Autonomy::Autonomous)?,
-            exception: wire.exception.map(Exception::from),
-            may: wire.may.map(Permissions::from),
-            gates: parse_all("gates", &wire.gates)?,
-        })
+conversions! {
+    PutLeaseTemplate / LeaseTemplate <=> v1::LeaseTemplate {
+        role = (read_role, |row, wire| wire.role.clone_from(&row.role)),
+        name,
+        target,
+        max_ttl = max_ttl_ms,
+        identities,
+        at_once,
+        per_minute,
+        window,
+        autonomy = [autonomy unless Autonomy::Autonomous],
+        exception,
+        may,
+        gates,
     }
 }
 
-impl From<v1::Permissions> for Permissions {
-    fn from(wire: v1::Permissions) -> Self {
-        Self {
-            read: wire.read.into_iter().collect(),
-            write: wire.write.into_iter().collect(),
-            columns: wire
-                .columns
-                .into_iter()
-                .map(|(table, it)| (table, it.names.into_iter().collect()))
-                .collect(),
-            rows: wire.rows.into_iter().map(|(table, it)| (table, it.equals)).collect(),
-        }
-    }
+conversions! {
+    Permissions <=> v1::Permissions { read, write, columns, rows, }
 }
 
-impl From<&Permissions> for v1::Permissions {
-    fn from(may: &Permissions) -> Self {
-        let Permissions { read, write, columns, rows } = may.clone();
-        let columns = columns
-            .into_iter()
-            .map(|(table, it)| (table, v1::ColumnList { names: it.into_iter().collect() }));
-        Self {
-            read: read.into_iter().collect(),
-            write: write.into_iter().collect(),
-            columns: columns.collect(),
-            rows: rows.into_iter().map(|(table, equals)| (table, v1::RowFilter { equals })).collect(),
-        }
-    }
-}
-
-impl From<&LeaseTemplate> for v1::LeaseTemplate {
-    fn from(row: &LeaseTemplate) -> Self {
-        Self {
-            name: row.name.to_string(),
-            target: row.target.to_string(),
-            role: row.role.clone(),
-            max_ttl_ms: row.max_ttl.0,
-            identities: row.identities.iter().map(ToString::to_string).collect(),
-            at_once: row.at_once,
-            per_minute: row.per_minute,
-            window: row.window.as_ref().map(v1::Timing::from),
-            autonomy: match row.autonomy {
-                Autonomy::Autonomous => String::new(),
-                it @ (Autonomy::Scripted | Autonomy::SemiAutonomous) => it.as_str().to_owned(),
-            },
-            exception: row.exception.as_ref().map(v1::SharedException::from),
-            may: row.may.as_ref().map(v1::Permissions::from),
-            gates: row.gates.iter().map(ToString::to_string).collect(),
+fn read_role(wire: &v1::LeaseTemplate) -> Result<String, FieldError> {
+    match (wire.role.is_empty(), &wire.may) {
+        (false, _) => Ok(wire.role.clone()),
+        (true, Some(_)) => Ok(wire.name.clone()),
+        (true, None) => {
+            let problem = "is missing: name a role at the target, or the data in `may`";
+            Err(FieldError::new("role", problem).with_code(Code::TextRequired))
         }
     }
 }
@@ -260,7 +227,8 @@ impl ResourceMessage for v1::LeaseTemplate {
     }
 
     fn summary(&self) -> Summary {
-        let may = self.may.clone().map(|may| format!(" ({})", Permissions::from(may))).unwrap_or_default();
+        let may = self.may.as_ref().and_then(|may| Permissions::try_from(may).ok());
+        let may = may.map(|may| format!(" ({may})")).unwrap_or_default();
         let gates =
             if self.gates.is_empty() { String::new() } else { format!(" through {}", self.gates.join(", ")) };
         Summary {

@@ -54,7 +54,10 @@ impl State {
 
 /// The time zones of a schedule's timing and window, except UTC, which needs no rules.
 pub(crate) fn zones_of(schedule: &Schedule) -> impl Iterator<Item = &str> {
-    std::iter::once(&schedule.timing).chain(&schedule.window).map(Timing::zone).filter(|zone| *zone != "UTC")
+    std::iter::once(&schedule.timing)
+        .chain(&schedule.settings.window)
+        .map(Timing::zone)
+        .filter(|zone| *zone != "UTC")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

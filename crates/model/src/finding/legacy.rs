@@ -27,18 +27,18 @@ impl State {
         };
         let (now, silent) = (self.now(), BTreeMap::new());
         let is_paged = self.notifications.values().any(|it| {
-            (it.events.is_empty() || it.events.contains(&Kind::LegacyKeyOverdue))
-                && Search { state: self, selector: &it.selector, now, silent: &silent }
+            (it.settings.events.is_empty() || it.settings.events.contains(&Kind::LegacyKeyOverdue))
+                && Search { state: self, selector: &it.settings.selector, now, silent: &silent }
                     .legacy_key(row)
                     .is_some()
         });
         let warnings = [
             (
-                row.controls.is_none(),
+                row.settings.controls.is_none(),
                 "nothing makes up for the missing rotation: declare `compensatingControls`",
             ),
             (
-                row.controls.as_ref().is_some_and(|it| !it.is_watched()),
+                row.settings.controls.as_ref().is_some_and(|it| !it.is_watched()),
                 "Revolve sees none of its controls, and reports call them unverified",
             ),
             (exception.ends <= now, "its exit date has passed: replace the key"),
@@ -98,7 +98,7 @@ impl<'a> Search<'a> {
     }
 
     pub(super) fn controls_missing(self) -> impl Iterator<Item = Finding> + 'a {
-        self.legacy_keys().filter(|key| key.row.controls.is_none()).map(move |key| {
+        self.legacy_keys().filter(|key| key.row.settings.controls.is_none()).map(move |key| {
             let first = self.state.versions_of(&key.row.name).next();
             let since = first.map_or_else(|| self.state.founded(), |it| it.created);
             let next = "declare `compensatingControls`".to_owned();

@@ -82,11 +82,11 @@ impl State {
         now: Time,
         silent: &BTreeMap<NodeId, Time>,
     ) -> Vec<Finding> {
-        let events = &notification.events;
+        let events = &notification.settings.events;
         let kinds = Kind::ALL
             .into_iter()
             .filter(|kind| events.is_empty() && kind.is_sent_by_default() || events.contains(kind));
-        self.found(kinds, &notification.selector, now, silent)
+        self.found(kinds, &notification.settings.selector, now, silent)
     }
 
     /// Like [`Self::conditions`], for the given kinds and selector.

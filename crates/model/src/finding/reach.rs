@@ -102,8 +102,8 @@ impl<'a> Search<'a> {
         let owners = (row.lease.is_none() && row.stage == GrantStage::Active && !row.is_sealed())
             .then(|| self.owners_at(&row.target))??;
         let reports_grant = |it: &&Notification| {
-            (it.events.is_empty() || it.events.contains(&Kind::BreakglassUsed))
-                && Search { selector: &it.selector, ..self }.owners_at(&row.target).is_some()
+            (it.settings.events.is_empty() || it.settings.events.contains(&Kind::BreakglassUsed))
+                && Search { selector: &it.settings.selector, ..self }.owners_at(&row.target).is_some()
         };
         let channels = self.state.notifications.values().filter(reports_grant).count();
         let text =

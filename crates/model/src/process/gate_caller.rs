@@ -103,7 +103,7 @@ impl State {
     /// # Errors
     /// There is no such consumer, or it lacks `gate: true`.
     pub fn check_gate(&self, name: &ConsumerName) -> Result<(), Refusal> {
-        if self.known_consumer(name)?.gate {
+        if self.known_consumer(name)?.settings.gate {
             return Ok(());
         }
         let message = format!("consumer `{name}` is no gate: an admin has to declare it with `gate: true`");

@@ -373,7 +373,7 @@ impl State {
             self.gate_passwords.get(&gate.name).is_some_and(|row| row.reported.is_some() || !gate.required)
         };
         self.consumers.values().filter(move |it| {
-            it.gate
+            it.settings.gate
                 && !has_reported(it)
                 && existed_at(it, revocation)
                 && self.concerns(&revocation.subject, &it.subscription)

@@ -76,18 +76,24 @@ pub struct Consumer {
     pub undelivered_since: Option<Time>,
     /// Whether the cluster has stopped posting to it.
     pub is_gone: bool,
-    /// The environment that it runs in; empty if not declared.
-    pub environment: String,
-    /// Whether it receives only events and may not read secrets.
-    pub listen_only: bool,
-    /// Whether it is a gate, which admits workloads and holds their leases.
-    pub gate: bool,
+    pub settings: ConsumerSettings,
     /// How many of the declared instances have shut down cleanly and were not replaced.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub departed: u32,
     /// The instances that have failed on a new version, by name. Each halts the rollout of that version.
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub instance_failures: BTreeMap<String, InstanceFailure>,
+}
+
+/// The declared fields that a consumer takes from [`PutConsumer`] unchanged. New ones belong here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerSettings {
+    /// The environment that it runs in; empty if not declared.
+    pub environment: String,
+    /// Whether it receives only events and may not read secrets.
+    pub listen_only: bool,
+    /// Whether it is a gate, which admits workloads and holds their leases.
+    pub gate: bool,
 }
 
 impl Row for Consumer {
@@ -187,9 +193,7 @@ pub struct PutConsumer {
     /// Also subscribes to the credentials that have all of these labels.
     pub labels: Labels,
     pub silence: Silence,
-    pub environment: String,
-    pub listen_only: bool,
-    pub gate: bool,
+    pub settings: ConsumerSettings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,9 +236,7 @@ impl PutConsumer {
             turns: BTreeMap::new(),
             undelivered_since: None,
             is_gone: false,
-            environment: String::new(),
-            listen_only: false,
-            gate: false,
+            settings: ConsumerSettings::default(),
             departed: 0,
             instance_failures: BTreeMap::new(),
         }
@@ -244,13 +246,13 @@ impl PutConsumer {
         check::text("owner", &self.owner, Code::OwnerRequired)?;
         let subscription = &self.subscription;
         // A gate may hold only leases, so it needs no subscription.
-        if subscription.is_empty() && self.labels.is_empty() && !self.gate {
+        if subscription.is_empty() && self.labels.is_empty() && !self.settings.gate {
             return refuse(
                 Code::EmptySubscription,
                 format!("consumer `{}` would never be told anything", self.name),
             );
         }
-        if self.gate && self.listen_only {
+        if self.settings.gate && self.settings.listen_only {
             return refuse(Code::InvalidRequest, "a gate holds secrets: leave `gate` or `listenOnly` out");
         }
         check::count("credentials", subscription.credentials.len(), caps::LIST)?;
@@ -279,7 +281,7 @@ impl Apply for PutConsumer {
     }
 
     fn detail(&self) -> String {
-        format!("owner {}{}", self.owner, if self.gate { ", a gate" } else { "" })
+        format!("owner {}{}", self.owner, if self.settings.gate { ", a gate" } else { "" })
     }
 
     fn scopes<'a>(&'a self, state: &'a State) -> Vec<Scope<'a>> {
@@ -308,9 +310,7 @@ impl Apply for PutConsumer {
                 && old.required == self.required
                 && old.instances == self.instances
                 && old.channel == channel
-                && old.environment == self.environment
-                && old.listen_only == self.listen_only
-                && old.gate == self.gate
+                && old.settings == self.settings
         });
         if unchanged {
             return Ok(CommandEffect::Unchanged);
@@ -334,12 +334,10 @@ impl Apply for PutConsumer {
         if consumer.instances != self.instances {
             (consumer.instances, consumer.departed) = (self.instances, 0);
         }
-        consumer.environment.clone_from(&self.environment);
-        consumer.listen_only = self.listen_only;
-        if consumer.gate && !self.gate {
+        if consumer.settings.gate && !self.settings.gate {
             state.close_gate(&self.name, actor);
         }
-        consumer.gate = self.gate;
+        consumer.settings.clone_from(&self.settings);
         state.recount_instances(consumer);
         Ok(CommandEffect::Changed)
     }
@@ -357,7 +355,7 @@ impl Apply for RemoveConsumer {
     }
 
     fn apply(&self, state: &mut State, actor: &str) -> Outcome {
-        let is_gate = state.known_consumer(&self.name)?.gate;
+        let is_gate = state.known_consumer(&self.name)?.settings.gate;
         state.check_unleased(|row| row.gates.contains(&self.name))?;
         let is_consumer_token = |token: &&crate::access::token::Token| {
             token.consumer.as_ref() == Some(&self.name) && token.is_live(state.now())

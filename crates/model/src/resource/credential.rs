@@ -53,6 +53,12 @@ pub struct Credential {
     pub unrotated: Option<Box<Exception>>,
     /// A separate cleanup rotation that retires old versions at places that were unreachable.
     pub owed: Option<RotationId>,
+    pub settings: CredentialSettings,
+}
+
+/// The declared fields that a credential takes from [`PutCredential`] unchanged. New ones belong here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CredentialSettings {
     /// The target or store that Revolve itself logs in to with this credential.
     pub access_for: Option<Box<AccessFor>>,
     /// The compensating controls for `unrotated`.
@@ -70,32 +76,13 @@ impl Row for Credential {
 
 /// A store that holds a credential, and the secret's name in that store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "stored::PackedPlacement", into = "stored::PackedPlacement")]
 pub struct Placement {
     pub store: StoreName,
-    /// The secret's name in the store, such as `prod/orders-db`, then one `KEY=content` line per extra key. They
-    /// share a field because a nested struct cannot gain fields.
+    /// The secret's name in the store, such as `prod/orders-db`.
     pub path: String,
-}
-
-impl Placement {
-    #[must_use]
-    pub fn new(store: StoreName, secret: &str, keys: &BTreeMap<String, String>) -> Self {
-        let lines = keys.iter().map(|(key, holds)| format!("\n{key}={holds}"));
-        Self { store, path: std::iter::once(secret.to_owned()).chain(lines).collect() }
-    }
-
-    /// Returns the secret's name, without the extra keys.
-    #[must_use]
-    pub fn secret(&self) -> &str {
-        self.path.split('\n').next().unwrap_or_default()
-    }
-
-    /// Returns the extra keys and their content.
-    #[must_use]
-    pub fn keys(&self) -> BTreeMap<String, String> {
-        let lines = self.path.split('\n').skip(1).filter_map(|line| line.split_once('='));
-        lines.map(|(key, content)| (key.to_owned(), content.to_owned())).collect()
-    }
+    /// Additional keys to write into the secret, and their content.
+    pub keys: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,13 +101,7 @@ pub struct PutCredential {
     pub adopt: Option<Adopt>,
     /// Allows having no schedule.
     pub unrotated: Option<Exception>,
-    /// The target or store that Revolve itself logs in to with this credential.
-    pub access_for: Option<Box<AccessFor>>,
-    /// The compensating controls for `unrotated`.
-    pub controls: Option<Box<Controls>>,
-    /// Where its consumers connect, if that differs from the target's address.
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub address: Option<Box<ConsumerAddress>>,
+    pub settings: CredentialSettings,
 }
 
 /// An existing secret that becomes the first version of a credential.
@@ -147,7 +128,7 @@ pub struct ReleaseCredential {
 
 impl Apply for PutCredential {
     fn level(&self) -> Level {
-        let has_keys = self.stores.iter().any(|placement| placement.path.contains('\n'));
+        let has_keys = self.stores.iter().any(|placement| stored::packed_path(placement).contains('\n'));
         if has_keys { Level::THIRD } else { Self::SINCE }
     }
 
@@ -184,11 +165,10 @@ impl Apply for PutCredential {
             rotation: old.and_then(|old| old.rotation),
             unrotated: self.unrotated.clone().map(Box::new),
             owed: old.and_then(|old| old.owed),
-            access_for: self.access_for.clone(),
-            controls: self.controls.clone(),
-            address: self.address.clone(),
+            settings: self.settings.clone(),
         };
-        let controls_changed = old.and_then(|old| old.controls.as_ref()) != self.controls.as_ref();
+        let controls_changed =
+            old.and_then(|old| old.settings.controls.as_ref()) != self.settings.controls.as_ref();
         if let Some(adopt) = &self.adopt {
             state.versions.put((self.name.clone(), adopt.version), adopted(self, adopt, state.counters.now));
         }
@@ -316,17 +296,17 @@ impl State {
         check::count("stores", command.stores.len(), caps::LIST)?;
         for placement in &command.stores {
             self.known_store(&placement.store)?;
-            check::text("path", &placement.path, Code::TextRequired)?;
+            check::text("path", &stored::packed_path(placement), Code::TextRequired)?;
         }
         command.strategy.check()?;
         let stored = self.credentials.get(&command.name).and_then(|row| row.unrotated.as_deref());
         if let Some(exception) = command.unrotated.as_ref().filter(|it| Some(*it) != stored) {
             exception.check("unrotated", Code::ExceptionRequired, self.now())?;
         }
-        if let Some(controls) = &command.controls {
+        if let Some(controls) = &command.settings.controls {
             controls.check(command.unrotated.as_ref(), self.now())?;
         }
-        if let Some(address) = &command.address {
+        if let Some(address) = &command.settings.address {
             address.check()?;
         }
         self.check_unshared(command)?;
@@ -368,7 +348,7 @@ impl State {
         }
         let mut seen = std::collections::BTreeSet::new();
         for placement in &command.stores {
-            let secret = placement.secret();
+            let secret = placement.path.as_str();
             if !seen.insert((&placement.store, secret)) {
                 let message = format!("`{secret}` in store `{}` is named twice", placement.store);
                 return refuse(Code::TakenByAnother, message);

@@ -28,9 +28,7 @@ pub use recurrence::Recurrence;
 pub struct Notification {
     pub name: NotificationName,
     pub owner: String,
-    /// The kinds to send; empty selects the defaults.
-    pub events: BTreeSet<finding::Kind>,
-    pub selector: Selector,
+    pub settings: NotificationSettings,
     /// The kind of channel, such as `smtp`.
     pub kind: String,
     /// Settings for that kind, such as `host`. Never contains a secret.
@@ -49,6 +47,14 @@ pub struct Notification {
     pub failure: Option<DeliveryFailure>,
     /// The state of findings that may flap, by [`Finding::key`].
     pub recurrences: BTreeMap<String, Recurrence>,
+}
+
+/// The declared fields that a notification takes from [`PutNotification`] unchanged. New ones belong here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotificationSettings {
+    /// The kinds to send; empty selects the defaults.
+    pub events: BTreeSet<finding::Kind>,
+    pub selector: Selector,
 }
 
 /// Filters findings. An empty list matches everything.
@@ -160,9 +166,7 @@ impl Notification {
 pub struct PutNotification {
     pub name: NotificationName,
     pub owner: String,
-    /// The kinds to send; empty selects the defaults.
-    pub events: BTreeSet<finding::Kind>,
-    pub selector: Selector,
+    pub settings: NotificationSettings,
     pub kind: String,
     pub params: BTreeMap<String, String>,
     pub access: Option<Ciphertext>,
@@ -202,7 +206,7 @@ impl Apply for PutNotification {
     const SINCE: Level = Level::SECOND;
 
     fn level(&self) -> Level {
-        match self.events.last() {
+        match self.settings.events.last() {
             Some(newest) if *newest >= finding::Kind::RolloutHalted => Level::FOURTH,
             Some(newest) if *newest >= finding::Kind::EndOutstanding => Level::THIRD,
             Some(_) | None => Self::SINCE,
@@ -229,8 +233,7 @@ impl Apply for PutNotification {
         let notification = Notification {
             name: self.name.clone(),
             owner: self.owner.clone(),
-            events: self.events.clone(),
-            selector: self.selector.clone(),
+            settings: self.settings.clone(),
             kind: self.kind.clone(),
             params: self.params.clone(),
             access: self.access.clone().or_else(|| old.and_then(|old| old.access.clone())),
@@ -323,7 +326,7 @@ impl State {
         check::text("kind", &put.kind, Code::TextRequired)?;
         check::params(self.level(), &put.params)?;
         self.check_key(put.access.as_ref())?;
-        let Selector { environments, owners, targets } = &put.selector;
+        let Selector { environments, owners, targets } = &put.settings.selector;
         for (field, texts) in [("environments", environments), ("owners", owners)] {
             check::count(field, texts.len(), caps::LIST)?;
             texts.iter().try_for_each(|text| check::text(field, text, Code::TextRequired))?;

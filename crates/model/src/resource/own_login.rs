@@ -69,7 +69,7 @@ impl Credential {
     /// Whether this credential is the administrative login of its own target.
     #[must_use]
     pub fn rotates_itself(&self) -> bool {
-        self.access_for.as_ref().is_some_and(|it| it.is_target(&self.target))
+        self.settings.access_for.as_ref().is_some_and(|it| it.is_target(&self.target))
     }
 }
 
@@ -88,7 +88,7 @@ impl State {
     }
 
     pub(super) fn check_own_login(&self, put: &PutCredential) -> Result<(), Refusal> {
-        let Some(access) = &put.access_for else { return Ok(()) };
+        let Some(access) = &put.settings.access_for else { return Ok(()) };
         check::text("accessFor", &access.field, Code::TextRequired)?;
         match &access.system {
             System::Target(name) => self.known_target(name).map(drop)?,
@@ -109,7 +109,7 @@ impl State {
     /// Refuses to remove a credential that Revolve logs in with: Revolve would fall back to the outdated declared
     /// secret.
     pub(super) fn check_no_own_login(&self, name: &CredentialName) -> Result<(), Refusal> {
-        let Some(access) = &self.known_credential(name)?.access_for else { return Ok(()) };
+        let Some(access) = &self.known_credential(name)?.settings.access_for else { return Ok(()) };
         let next = "declare its value there, and remove `accessFor`";
         refuse(Code::InUse, format!("Revolve logs in at `{access}` with credential `{name}`: {next}"))
     }

@@ -41,6 +41,18 @@ pub struct Schedule {
     pub next: Option<Time>,
     /// The nominal time of the last run that was handled.
     pub last: Option<Time>,
+    pub settings: ScheduleSettings,
+    /// When the pause ends automatically.
+    pub paused_until: Option<Time>,
+    /// May be stale; read it through [`Schedule::deferred`].
+    pub deferral: Option<Deferral>,
+    /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
+    pub job_wait: Span,
+}
+
+/// The declared fields that a schedule takes from [`PutSchedule`] unchanged. New ones belong here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduleSettings {
     /// Minimum overlap, even if all consumers have switched.
     pub overlap_min: Span,
     /// The minutes in which a due rotation may start. `None` means any time.
@@ -48,12 +60,6 @@ pub struct Schedule {
     pub stagger: Option<Stagger>,
     /// A rotation that is deferred for longer raises a finding. Zero means [`caps::MAX_DELAY`].
     pub max_delay: Span,
-    /// When the pause ends automatically.
-    pub paused_until: Option<Time>,
-    /// May be stale; read it through [`Schedule::deferred`].
-    pub deferral: Option<Deferral>,
-    /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
-    pub job_wait: Span,
     /// How long an old version that was seen in use must be idle; zero for [`caps::OVERLAP_QUIET`].
     #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
     pub overlap_quiet: Span,
@@ -90,7 +96,7 @@ impl Schedule {
     /// `maxDelay`, or its default.
     #[must_use]
     pub fn accepted_delay(&self) -> Span {
-        if self.max_delay == Span(0) { caps::MAX_DELAY } else { self.max_delay }
+        if self.settings.max_delay == Span(0) { caps::MAX_DELAY } else { self.settings.max_delay }
     }
 
     /// When the schedule's timer fires.
@@ -189,18 +195,9 @@ pub struct PutSchedule {
     pub jitter: Span,
     pub misfire: Misfire,
     pub policy: RotationPolicy,
-    /// The minimum time that the old version coexists with the new one.
-    pub overlap_min: Span,
-    /// The minutes in which a due rotation may start.
-    pub window: Option<Timing>,
-    pub stagger: Option<Stagger>,
-    /// Zero for the default.
-    pub max_delay: Span,
+    pub settings: ScheduleSettings,
     /// Longest wait for consumer jobs before a rotation begins; zero for [`caps::JOB_WAIT`].
     pub job_wait: Span,
-    /// How long an old version that was seen in use must be idle; zero for [`caps::OVERLAP_QUIET`].
-    #[serde(default, skip_serializing_if = "stored::is_default", with = "stored::level_4")]
-    pub overlap_quiet: Span,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -242,9 +239,9 @@ impl Apply for PutSchedule {
     fn apply(&self, state: &mut State, _: &str) -> Outcome {
         state.known_credential(&self.credential)?;
         policy(&self.policy)?;
-        check::span("overlapMin", self.overlap_min, Span(0), self.policy.overlap_max)?;
+        check::span("overlapMin", self.settings.overlap_min, Span(0), self.policy.overlap_max)?;
         check::span("jobWait", self.job_wait, Span(0), caps::JOB_MAX)?;
-        check::span("overlapQuiet", self.overlap_quiet, Span(0), caps::OVERLAP_MAX)?;
+        check::span("overlapQuiet", self.settings.overlap_quiet, Span(0), caps::OVERLAP_MAX)?;
         check::span("jitter", self.jitter, Span(0), Span::days(1))?;
         self.check_deferring(state)?;
         let holder = state.index.schedule_of(&self.credential);
@@ -277,12 +274,8 @@ impl Apply for PutSchedule {
             paused: old.and_then(|old| old.paused.clone()),
             next,
             last: old.and_then(|old| old.last),
-            overlap_min: self.overlap_min,
-            window: self.window.clone(),
-            stagger: self.stagger,
-            max_delay: self.max_delay,
+            settings: self.settings.clone(),
             job_wait: self.job_wait,
-            overlap_quiet: self.overlap_quiet,
             paused_until: old.and_then(|old| old.paused_until),
             deferral: same_timing.and_then(|old| old.deferral.clone()),
         };
@@ -298,15 +291,15 @@ impl Apply for PutSchedule {
 
 impl PutSchedule {
     fn check_deferring(&self, state: &State) -> Result<(), Refusal> {
-        check::span("maxDelay", self.max_delay, Span(0), caps::DEFERRAL_SPAN_MAX)?;
-        if let Some(Stagger { at_once, gap }) = self.stagger {
+        check::span("maxDelay", self.settings.max_delay, Span(0), caps::DEFERRAL_SPAN_MAX)?;
+        if let Some(Stagger { at_once, gap }) = self.settings.stagger {
             check::span("stagger.gap", gap, Span::seconds(1), Span::days(1))?;
             if at_once == 0 {
                 return refuse(Code::OutOfRange, "`stagger.atOnce` is 0: write 1 or more");
             }
         }
         let opens = |window| TimingCache::new(state.clock()).get(window).opening(state.now()).is_some();
-        if !self.window.as_ref().is_none_or(opens) {
+        if !self.settings.window.as_ref().is_none_or(opens) {
             return refuse(
                 Code::InvalidTiming,
                 format!("the window of schedule `{}` never opens", self.name),

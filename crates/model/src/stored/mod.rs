@@ -11,6 +11,7 @@
 //! pub overlap_quiet: Span,
 //! ```
 
+mod placement;
 mod positional;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,10 @@ use std::{any::Any, cell::Cell};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use self::positional::implied_profile;
+pub(crate) use self::{
+    placement::{PackedPlacement, packed_path},
+    positional::implied_profile,
+};
 use crate::level::Level;
 
 /// Precedes a tagged value. It is an overlong zero, which the positional format never writes for a number or length.

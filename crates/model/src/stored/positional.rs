@@ -115,9 +115,9 @@ appended! {
     Begin { 3: measured }
     Consumer {
         2: instances instance_enforced channel needs_snapshot undelivered by_label silence waived_until received_after enforced_after,
-        3: turns undelivered_since is_gone environment listen_only gate
+        3: turns undelivered_since is_gone settings.environment settings.listen_only settings.gate
     }
-    Credential { 2: unrotated, 3: owed access_for controls }
+    Credential { 2: unrotated, 3: owed settings.access_for settings.controls }
     Grant { 2: notes lease, 3: envelope may }
     Identity { 2: authentication autonomy, 3: hours keys_from declared_tasks }
     IdentityActivity { 3: read_by }
@@ -129,15 +129,15 @@ appended! {
     Node { 3: silent_since }
     Notification { 3: recurrences }
     PauseSchedule { 3: until }
-    PutConsumer { 2: instances channel labels silence, 3: environment listen_only gate }
-    PutCredential { 2: unrotated, 3: access_for controls }
-    PutSchedule { 2: overlap_min, 3: window stagger max_delay job_wait }
+    PutConsumer { 2: instances channel labels silence, 3: settings.environment settings.listen_only settings.gate }
+    PutCredential { 2: unrotated, 3: settings.access_for settings.controls }
+    PutSchedule { 2: settings.overlap_min, 3: settings.window settings.stagger settings.max_delay job_wait }
     RecordLoginChecks { 3: stores }
     RecordNews { 3: counted }
     RecordRead { 2: reader, 3: address }
     RecordedFinding { 3: target identity }
     Rotation { 2: overlap_min held_until, 3: is_acknowledged used_by inherited job_wait_until }
-    Schedule { 2: overlap_min, 3: window stagger max_delay paused_until deferral job_wait }
+    Schedule { 2: settings.overlap_min, 3: settings.window settings.stagger settings.max_delay paused_until deferral job_wait }
     SignIn { 3: client_secret flow }
     Target { 3: network }
     Task { 3: origin declaration }

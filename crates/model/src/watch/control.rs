@@ -152,7 +152,7 @@ impl State {
 
 impl Credential {
     pub(crate) fn watched_controls(&self) -> Option<&Controls> {
-        self.controls.as_deref().filter(|it| it.is_watched())
+        self.settings.controls.as_deref().filter(|it| it.is_watched())
     }
 }
 

@@ -1,6 +1,7 @@
 use model::{
     finding::{Finding, Kind as Event},
-    resource::notification::{Notification, Selector},
+    resource::notification::Notification,
+    resource::notification::NotificationSettings,
     time::Time,
 };
 
@@ -10,8 +11,7 @@ fn notification() -> Notification {
     Notification {
         name: "ops".parse().unwrap(),
         owner: "ann".into(),
-        events: [Event::GrantWaiting].into(),
-        selector: Selector::default(),
+        settings: NotificationSettings { events: [Event::GrantWaiting].into(), ..Default::default() },
         kind: "smtp".into(),
         params: Params::new(),
         access: None,

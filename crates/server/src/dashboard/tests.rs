@@ -89,9 +89,7 @@ async fn people_can_sign_in_with_a_token_but_machines_cannot() {
         required: false,
         labels: Default::default(),
         silence: Default::default(),
-        environment: String::new(),
-        listen_only: false,
-        gate: false,
+        settings: Default::default(),
         instances: 0,
         channel: Channel::default(),
     };

@@ -82,7 +82,7 @@ pub(crate) fn shared_admin_obstacles(
     secrets: &dyn Secrets,
     credential: &Credential,
 ) -> Vec<PreflightIssue> {
-    let Some(System::Target(name)) = credential.access_for.as_ref().map(|it| &it.system) else {
+    let Some(System::Target(name)) = credential.settings.access_for.as_ref().map(|it| &it.system) else {
         return Vec::new();
     };
     let Some(target) = state.targets().get(name) else { return Vec::new() };
@@ -161,7 +161,7 @@ pub(super) async fn perform(
         // Try the declared secret last. It lets an operator recover after the password was changed outside Revolve.
         for number in numbers.into_iter().map(Some).chain([None]) {
             let access = with_version(state, secrets, declared.clone(), own, number)?;
-            let (Some(material), Some(link)) = (&access, &own.access_for) else { continue };
+            let (Some(material), Some(link)) = (&access, &own.settings.access_for) else { continue };
             let login =
                 Login::new(own.strategy.successor_of(None), SecretString::from(material.get(&link.field)));
             let trial = Trial { target: task.target.clone(), access: access.clone(), login };
@@ -203,7 +203,7 @@ fn with_version(
 ) -> Result<Option<Material>, TaskError> {
     let version = number.map(|number| opened(state, secrets, &own.name, number)).transpose()?.flatten();
     let login = version.map(|it| it.login).filter(|login| !login.material.is_empty());
-    let (Some(login), Some(access)) = (login, &own.access_for) else { return Ok(declared) };
+    let (Some(login), Some(access)) = (login, &own.settings.access_for) else { return Ok(declared) };
     let mut fields: BTreeMap<_, _> =
         declared.iter().flat_map(Material::iter).map(|(name, it)| (name.to_owned(), it.clone())).collect();
     let value = [access.field.as_str(), PASSWORD].map(|name| login.material.get(name));

@@ -310,7 +310,7 @@ fn placements(
         let name = &placement.store;
         let store = state.stores().get(name).ok_or_else(|| TaskError::Gone(format!("store `{name}`")))?;
         let access = access::of_store(state, secrets, store)?;
-        let (path, keys) = (placement.secret().to_owned(), placement.keys());
+        let (path, keys) = (placement.path.clone(), placement.keys.clone());
         Ok(StorePlacement { store: store.clone(), access, path, keys, claims: claims.clone() })
     };
     credential.stores.iter().map(place).collect()
@@ -329,7 +329,7 @@ fn claims(state: &State) -> Claims {
         };
         row.stores.iter().any(|place| {
             let kind = stores.get(&place.store).and_then(|store| store::kind(&store.kind).ok());
-            kind.is_some_and(|kind| kind.may_be_same(place.secret(), path))
+            kind.is_some_and(|kind| kind.may_be_same(&place.path, path))
         })
     })
 }
@@ -369,7 +369,7 @@ pub(crate) fn publication(
 pub(crate) fn target_of(state: &State, credential: &Credential) -> Result<Target, TaskError> {
     let target = find_target(state, &credential.target)?;
     // This cannot fail, because a declaration is refused if the target's kind lacks one of the parameters.
-    Ok(consumer_address::apply(&target, credential.address.as_deref()).unwrap_or(target))
+    Ok(consumer_address::apply(&target, credential.settings.address.as_deref()).unwrap_or(target))
 }
 
 fn find_target(state: &State, name: &TargetName) -> Result<Target, TaskError> {

@@ -411,9 +411,7 @@ mod tests {
                 shared: None,
                 adopt: None,
                 unrotated: None,
-                access_for: None,
-                controls: None,
-                address: None,
+                settings: Default::default(),
             }
             .into(),
             PutSchedule {
@@ -423,12 +421,8 @@ mod tests {
                 jitter: Span(0),
                 misfire: Misfire::RunOnce,
                 policy: RotationPolicy::default(),
-                overlap_min: Span(0),
-                window: None,
-                stagger: None,
-                max_delay: Span(0),
+                settings: Default::default(),
                 job_wait: Span(0),
-                overlap_quiet: Span(0),
             }
             .into(),
             TriggerSchedule { name: "monthly".parse().unwrap() }.into(),

@@ -174,7 +174,7 @@ fn closed_by(state: &State, credential: &CredentialName) -> Option<&'static str>
     if freezes.any(|freeze| freeze.dates.iter().any(|it| it.from <= now && now < it.to)) {
         return Some("freeze-defers");
     }
-    let Timing::Cron { expression, .. } = state.schedule_of(credential)?.window.as_ref()? else {
+    let Timing::Cron { expression, .. } = state.schedule_of(credential)?.settings.window.as_ref()? else {
         return None;
     };
     let is_odd = !(state.now().0 / Span::minutes(1).0).is_multiple_of(2);

@@ -94,7 +94,9 @@ fn takes_tokens(identity: &v1::Identity) -> bool {
 fn explain(claims: &Claims, identities: Vec<v1::Identity>, now: Time) -> Explanation {
     let mut ranked = Vec::new();
     for identity in identities {
-        let authentication = Authentication::from(identity.authentication.unwrap_or_default());
+        let Ok(authentication) = Authentication::try_from(identity.authentication.unwrap_or_default()) else {
+            continue;
+        };
         let compared = claims.compare(&authentication);
         let mismatches = compared.iter().filter(|it| !it.fits).count();
         let is_foreign = !claims.is_of_issuer(&authentication);

@@ -17,6 +17,7 @@ use crate::{
     outcome::CommandEffect,
     process::{task::TaskStep, task_receipt::Retention},
     refusal::Code,
+    resource::consumer::ConsumerSettings,
     resource::consumer::Subscription,
     table::Row,
     time::{Span, Time},
@@ -266,7 +267,10 @@ pub(super) fn any_move(state: &State, a: u8, b: u8) -> Command {
 
 pub(super) fn machine() -> Machine {
     let mut machine = super::lease::machine();
-    machine.ok(PutConsumer { gate: true, ..consumer("gate", false) });
+    machine.ok(PutConsumer {
+        settings: ConsumerSettings { gate: true, ..Default::default() },
+        ..consumer("gate", false)
+    });
     machine.ok(identity("agent"));
     let (gates, identities) = ([name("gate")].into(), [name("report"), name("agent")].into());
     machine.ok(PutLeaseTemplate { gates, identities, ..template() });

@@ -22,6 +22,7 @@ use crate::{
     outcome::CommandEffect,
     process::attempt::{FailureClass, Job, Liveness, Step},
     refusal::Code,
+    resource::notification::NotificationSettings,
     resource::notification::{Notification, Selector},
     sealed::Place,
     time::{Span, Time},
@@ -31,8 +32,7 @@ pub(super) fn notification(text: &str) -> PutNotification {
     PutNotification {
         name: name(text),
         owner: "ann".into(),
-        events: [].into(),
-        selector: Selector::default(),
+        settings: NotificationSettings::default(),
         kind: "smtp".into(),
         params: BTreeMap::new(),
         access: None,
@@ -63,7 +63,10 @@ fn row(machine: &Machine, text: &str) -> Notification {
 }
 
 fn of(machine: &Machine, kind: Kind) -> Vec<Finding> {
-    let row = Notification { events: [kind].into(), ..row(machine, "ops") };
+    let row = Notification {
+        settings: NotificationSettings { events: [kind].into(), ..Default::default() },
+        ..row(machine, "ops")
+    };
     machine.state.conditions(&row, machine.now, &BTreeMap::new())
 }
 
@@ -155,7 +158,10 @@ fn what_was_not_selected_is_not_told() {
     let mut machine = machine();
     machine.ok(request());
     let found = |selector: Selector| {
-        let row = Notification { selector, ..row(&machine, "ops") };
+        let row = Notification {
+            settings: NotificationSettings { selector, ..Default::default() },
+            ..row(&machine, "ops")
+        };
         machine.state.conditions(&row, machine.now.plus(Span::days(30)), &[(NodeId(3), START)].into())
     };
     let texts = |text: &str| vec![text.to_owned()];
@@ -315,7 +321,13 @@ fn a_declaration_that_makes_no_sense_is_refused() {
     let mut machine = machine();
     machine.refused(Code::OwnerRequired, PutNotification { owner: " ".into(), ..notification("a") });
     let selector = Selector { targets: [name("none")].into(), ..Selector::default() };
-    machine.refused(Code::UnknownTarget, PutNotification { selector, ..notification("a") });
+    machine.refused(
+        Code::UnknownTarget,
+        PutNotification {
+            settings: NotificationSettings { selector, ..Default::default() },
+            ..notification("a")
+        },
+    );
     machine.refused(Code::OutOfRange, PutNotification { repeat_every: Some(Span(1)), ..notification("a") });
     machine.refused(Code::Immutable, PutNotification { kind: "slack".into(), ..notification("ops") });
 }

@@ -24,7 +24,7 @@ fn store(text: &str) -> PutStore {
 }
 
 fn place(store: &str, path: &str) -> Placement {
-    Placement { store: name(store), path: path.into() }
+    Placement { store: name(store), path: path.into(), keys: Default::default() }
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::{
     level::Level,
     name::{FindingId, GrantId, NodeId},
     refusal::Code,
+    resource::notification::NotificationSettings,
     resource::{
         credential::Strategy,
         notification::{Notification, Selector},
@@ -31,8 +32,7 @@ pub(super) fn found(machine: &Machine, kind: Kind) -> Vec<Finding> {
     let all = Notification {
         name: name("all"),
         owner: "ann".into(),
-        events: [kind].into(),
-        selector: Selector::default(),
+        settings: NotificationSettings { events: [kind].into(), ..Default::default() },
         kind: "smtp".into(),
         params: BTreeMap::new(),
         access: None,

@@ -24,6 +24,7 @@ use crate::{
     outcome::CommandEffect,
     process::grant::GrantEnd,
     refusal::Code,
+    resource::consumer::ConsumerSettings,
     resource::consumer::Subscription,
     time::{Span, Time},
     timing::Timing,
@@ -59,7 +60,13 @@ fn a_template_names_only_gates_and_has_no_twin_around_them() {
     machine.ok(PutLeaseTemplate { name: name("a-twin"), identities: [name("job")].into(), ..template() });
     machine.refused(Code::NotLeased, issue("direct"));
     machine.refused(Code::InUse, RemoveConsumer { name: name("gate-1") });
-    machine.refused(Code::InvalidRequest, PutConsumer { listen_only: true, ..gate("gate-3") });
+    machine.refused(
+        Code::InvalidRequest,
+        PutConsumer {
+            settings: ConsumerSettings { gate: true, listen_only: true, ..Default::default() },
+            ..gate("gate-3")
+        },
+    );
     assert_eq!(Command::from(gate("gate-3")).level(), Level::THIRD);
     assert_eq!(Command::from(gated(&["gate-1"])).level(), Level::THIRD);
 }
@@ -259,7 +266,11 @@ pub(super) fn write_golden_rows(into: &mut Machine) {
 /// A move of the property tests.
 pub(super) fn any_move(number: u8) -> Command {
     match number % 4 {
-        0 => PutConsumer { gate: true, ..consumer("edge", true) }.into(),
+        0 => PutConsumer {
+            settings: ConsumerSettings { gate: true, ..Default::default() },
+            ..consumer("edge", true)
+        }
+        .into(),
         _ => AdmitCaller { gate: name("edge"), identity: name("orders"), ..admit("nightly") }.into(),
     }
 }
@@ -281,7 +292,11 @@ fn with_gates(mut machine: Machine) -> Machine {
 }
 
 fn gate(text: &str) -> PutConsumer {
-    PutConsumer { gate: true, subscription: Subscription::default(), ..consumer(text, true) }
+    PutConsumer {
+        settings: ConsumerSettings { gate: true, ..Default::default() },
+        subscription: Subscription::default(),
+        ..consumer(text, true)
+    }
 }
 
 fn gated(gates: &[&str]) -> PutLeaseTemplate {

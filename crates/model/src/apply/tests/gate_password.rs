@@ -18,6 +18,7 @@ use crate::{
         task::limits::{LimitCounter, LimitCounters, LimitUse, ReportedUse},
     },
     refusal::Code,
+    resource::consumer::ConsumerSettings,
     resource::notification::Selector,
     restore::Restore,
     table::Row as _,
@@ -86,7 +87,10 @@ fn a_gate_that_had_not_reported_is_named_until_its_password_changes() {
 #[test]
 fn a_gate_that_runs_only_on_standard_input_settles_a_compromise_with_a_new_password() {
     let mut machine = with_gate();
-    machine.ok(PutConsumer { gate: true, ..consumer("edge", false) });
+    machine.ok(PutConsumer {
+        settings: ConsumerSettings { gate: true, ..Default::default() },
+        ..consumer("edge", false)
+    });
     let on_stdio = |fingerprint| ReportPasswords { is_complete: false, ..report(fingerprint, false) };
     machine.ok(on_stdio(1));
     compromise(&mut machine);
@@ -182,7 +186,7 @@ fn with_gate() -> Machine {
 }
 
 fn gate(text: &str) -> PutConsumer {
-    PutConsumer { gate: true, ..consumer(text, true) }
+    PutConsumer { settings: ConsumerSettings { gate: true, ..Default::default() }, ..consumer(text, true) }
 }
 
 fn compromise(machine: &mut Machine) {

@@ -11,6 +11,7 @@ use crate::{
     finding::Kind,
     level::Level,
     refusal::Code,
+    resource::consumer::ConsumerSettings,
     resource::{consumer::Subscription, credential::Exception},
     time::Span,
 };
@@ -22,10 +23,20 @@ fn a_second_consumer_of_a_credential_needs_the_exception_unless_it_only_listens(
     for environment in ["production", ""] {
         machine.refused(Code::SharedExceptionRequired, naming("batch", environment, "orders-db"));
     }
-    machine.ok(PutConsumer { listen_only: true, ..naming("gate", "production", "orders-db") });
+    machine.ok(PutConsumer {
+        settings: ConsumerSettings {
+            environment: "production".into(),
+            listen_only: true,
+            ..Default::default()
+        },
+        ..naming("gate", "production", "orders-db")
+    });
     machine.refused(Code::PermissionDenied, read("gate", "orders-db", ""));
     machine.refused(Code::SharedExceptionRequired, naming("gate", "production", "orders-db"));
-    machine.ok(PutConsumer { environment: "production".into(), ..consumer("wide", false) });
+    machine.ok(PutConsumer {
+        settings: ConsumerSettings { environment: "production".into(), ..Default::default() },
+        ..consumer("wide", false)
+    });
     machine.refused(Code::SharedExceptionRequired, read("wide", "orders-db", ""));
 
     machine.ok(PutCredential { shared: Some(exception()), ..credential("orders-db", alternating()) });
@@ -63,7 +74,10 @@ fn consumers_without_an_environment_are_warned_and_go_on_sharing() {
 fn a_consumer_neither_names_nor_reads_a_credential_of_another_environment() {
     let mut machine = with_staging();
     machine.refused(Code::InvalidRequest, naming("trial", "staging", "orders-db"));
-    machine.ok(PutConsumer { environment: "Staging".into(), ..consumer("trial", false) });
+    machine.ok(PutConsumer {
+        settings: ConsumerSettings { environment: "Staging".into(), ..Default::default() },
+        ..consumer("trial", false)
+    });
     machine.refused(Code::PermissionDenied, read("trial", "orders-db", ""));
     machine.ok(read("trial", "trial-db", ""));
     machine.ok(PutIdentity { environment: "production".into(), ..identity("trial") });
@@ -120,7 +134,11 @@ fn with_staging() -> Machine {
 
 fn naming(text: &str, environment: &str, credential: &str) -> PutConsumer {
     let subscription = Subscription { credentials: [name(credential)].into(), ..Subscription::default() };
-    PutConsumer { subscription, environment: environment.into(), ..consumer(text, false) }
+    PutConsumer {
+        subscription,
+        settings: ConsumerSettings { environment: environment.into(), ..Default::default() },
+        ..consumer(text, false)
+    }
 }
 
 fn read(reader: &str, credential: &str, address: &str) -> RecordRead {

@@ -19,6 +19,7 @@ use crate::{
     },
     refusal::Code,
     resource::credential::{Strategy, VersionState},
+    resource::schedule::ScheduleSettings,
     time::{Span, Time},
 };
 
@@ -91,8 +92,14 @@ fn a_rotation_that_consumers_have_not_answered_is_not_followed_by_another() {
 fn the_least_overlap_lasts_though_everybody_has_moved() {
     let mut machine = machine(overlapping());
     machine.ok(consumer("edge", true));
-    machine.ok(PutSchedule { overlap_min: Span::minutes(10), ..schedule("nightly", "orders-db") });
-    let too_long = PutSchedule { overlap_min: Span::hours(2), ..schedule("nightly", "orders-db") };
+    machine.ok(PutSchedule {
+        settings: ScheduleSettings { overlap_min: Span::minutes(10), ..Default::default() },
+        ..schedule("nightly", "orders-db")
+    });
+    let too_long = PutSchedule {
+        settings: ScheduleSettings { overlap_min: Span::hours(2), ..Default::default() },
+        ..schedule("nightly", "orders-db")
+    };
     machine.refused(Code::OutOfRange, too_long);
     for answered in [true, false] {
         let id = machine.trigger();

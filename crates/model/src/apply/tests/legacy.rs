@@ -14,6 +14,8 @@ use crate::{
     finding::Kind,
     level::Level,
     refusal::Code,
+    resource::credential::CredentialSettings,
+    resource::notification::NotificationSettings,
     resource::{
         credential::{Controls, Exception},
         notification::Selector,
@@ -27,7 +29,11 @@ const NONE: [&str; 0] = [];
 fn key(machine: &Machine, days: u64, controls: Option<Controls>) -> PutCredential {
     let ends = machine.now.plus(Span::days(days));
     let unrotated = Some(Exception { owner: "erp-team".into(), reason: "compiled in".into(), ends });
-    PutCredential { unrotated, controls: controls.map(Box::new), ..credential("erp", single()) }
+    PutCredential {
+        unrotated,
+        settings: CredentialSettings { controls: controls.map(Box::new), ..Default::default() },
+        ..credential("erp", single())
+    }
 }
 
 fn machine(controls: Option<Controls>) -> Machine {
@@ -86,9 +92,15 @@ fn what_a_released_declaration_lacks_is_a_warning() {
     assert!(warnings(&machine).contains("`compensatingControls`\nnobody is paged"));
     let to = |owner: &str| Selector { owners: vec![owner.to_owned()], ..Selector::default() };
     machine.ok(key(&machine, 100, within("10.2.0.0/16")));
-    machine.ok(PutNotification { selector: to("others"), ..notification("pager") });
+    machine.ok(PutNotification {
+        settings: NotificationSettings { selector: to("others"), ..Default::default() },
+        ..notification("pager")
+    });
     assert!(warnings(&machine).starts_with("nobody is paged"));
-    machine.ok(PutNotification { selector: to("erp-team"), ..notification("pager") });
+    machine.ok(PutNotification {
+        settings: NotificationSettings { selector: to("erp-team"), ..Default::default() },
+        ..notification("pager")
+    });
     assert_eq!(warnings(&machine), "");
     machine.ok(credential("erp", single()));
     assert!(warnings(&machine).starts_with("no schedule rotates it"));

@@ -335,9 +335,7 @@ pub(super) fn credential(text: &str, strategy: Strategy) -> PutCredential {
         shared: None,
         adopt: None,
         unrotated: None,
-        access_for: None,
-        controls: None,
-        address: None,
+        settings: Default::default(),
     }
 }
 
@@ -350,12 +348,8 @@ pub(super) fn schedule(text: &str, credential: &str) -> PutSchedule {
         jitter: Span(0),
         misfire: Misfire::RunOnce,
         policy: RotationPolicy { overlap_max: Span::hours(1), max_attempts: 3, ..RotationPolicy::default() },
-        overlap_min: Span(0),
-        window: None,
-        stagger: None,
-        max_delay: Span(0),
+        settings: Default::default(),
         job_wait: Span(0),
-        overlap_quiet: Span(0),
     }
 }
 
@@ -369,9 +363,7 @@ pub(super) fn consumer(text: &str, required: bool) -> PutConsumer {
         channel: Channel::Feed,
         labels: Default::default(),
         silence: Default::default(),
-        environment: String::new(),
-        listen_only: false,
-        gate: false,
+        settings: Default::default(),
     }
 }
 

@@ -16,6 +16,7 @@ use crate::{
     outcome::CommandEffect,
     process::{attempt::Job, rotation::Cause},
     refusal::Code,
+    resource::schedule::ScheduleSettings,
     resource::{
         notification::Selector,
         schedule::{DeferredBy, Horizon, Misfire, Stagger},
@@ -65,8 +66,8 @@ pub(super) fn write_golden_rows(machine: &mut Machine) {
     let command = freeze("sale", "2027-11-26", "2027-11-29T06:00").into();
     machine.state.apply(&StampedCommand { at: machine.now, actor: "ann".into(), command }).unwrap();
     let mut row = machine.state.schedules().get(&name("nightly")).unwrap().clone();
-    (row.window, row.max_delay) = (Some(window("* 2 * * *")), Span(3));
-    (row.stagger, row.paused_until) = (Some(Stagger { at_once: 1, gap: Span(2) }), Some(Time(4)));
+    (row.settings.window, row.settings.max_delay) = (Some(window("* 2 * * *")), Span(3));
+    (row.settings.stagger, row.paused_until) = (Some(Stagger { at_once: 1, gap: Span(2) }), Some(Time(4)));
     let by = DeferredBy::Freeze(name("sale"));
     row.deferral = Some(crate::resource::schedule::Deferral { nominal: Time(5), until: Time(6), by });
     machine.state.write_schedule(row);
@@ -120,7 +121,10 @@ fn user(username: &str) -> crate::resource::credential::Strategy {
 #[test]
 fn a_rotation_starts_when_the_window_opens_by_the_clock_of_its_zone() {
     let mut machine = machine();
-    machine.ok(PutSchedule { window: Some(window("* 4-5 * * sat,sun")), ..nightly() });
+    machine.ok(PutSchedule {
+        settings: ScheduleSettings { window: Some(window("* 4-5 * * sat,sun")), ..Default::default() },
+        ..nightly()
+    });
     assert_eq!(starts_until(&mut machine, day(9, 0)), [day(1, 2), day(2, 2), day(8, 2)]);
     starts_until(&mut machine, day(21, 0));
     assert_eq!(starts_until(&mut machine, day(24, 0)), [day(22, 2), day(23, 3)], "summer time has ended");
@@ -145,7 +149,10 @@ fn a_freeze_defers_to_its_end_once_and_is_neither_overdue_nor_missed() {
 #[test]
 fn a_late_leader_starts_nothing_outside_the_window() {
     let mut machine = machine();
-    machine.ok(PutSchedule { window: Some(window("* 2 * * *")), ..nightly() });
+    machine.ok(PutSchedule {
+        settings: ScheduleSettings { window: Some(window("* 2 * * *")), ..Default::default() },
+        ..nightly()
+    });
     machine.wait_until(day(1, 1));
     assert_eq!((machine.state.rotations().len(), machine.state.next_due()), (0, Some(day(2, 0))));
 }
@@ -154,7 +161,10 @@ fn a_late_leader_starts_nothing_outside_the_window() {
 fn triggers_and_revocations_do_not_wait() {
     let mut machine = machine();
     let stagger = Some(Stagger { at_once: 1, gap: Span::days(1) });
-    machine.ok(PutSchedule { window: Some(window("* 4 * * mon")), stagger, ..nightly() });
+    machine.ok(PutSchedule {
+        settings: ScheduleSettings { window: Some(window("* 4 * * mon")), stagger, ..Default::default() },
+        ..nightly()
+    });
     machine.ok(freeze_between(START, day(30, 0)));
     machine.wait_until(day(2, 0));
     let id = machine.trigger();
@@ -214,7 +224,10 @@ fn a_stagger_starts_so_many_at_a_time_and_the_longest_due_first() {
     machine.ok(RaiseLevel { to: Level::THIRD });
     let stagger = Some(Stagger { at_once: 2, gap: Span::minutes(30) });
     for put in fleet(&mut machine, 5) {
-        machine.ok(PutSchedule { window: Some(window("* 2 * * *")), stagger, ..put });
+        machine.ok(PutSchedule {
+            settings: ScheduleSettings { window: Some(window("* 2 * * *")), stagger, ..put.settings },
+            ..put
+        });
     }
     let started = run_until(&mut machine, day(2, 12));
     let at = |days, minutes, number| (day(days, 0).plus(Span::minutes(minutes)), format!("app-{number}"));
@@ -227,7 +240,13 @@ fn a_slow_rotation_keeps_its_place_at_the_target() {
     let mut machine = Machine::with_target();
     machine.ok(RaiseLevel { to: Level::THIRD });
     for put in fleet(&mut machine, 2) {
-        machine.ok(PutSchedule { stagger: Some(Stagger { at_once: 1, gap: Span::minutes(1) }), ..put });
+        machine.ok(PutSchedule {
+            settings: ScheduleSettings {
+                stagger: Some(Stagger { at_once: 1, gap: Span::minutes(1) }),
+                ..put.settings
+            },
+            ..put
+        });
     }
     machine.wait_until(day(1, 0));
     (0..5).for_each(|_| machine.wait(Span::minutes(1)));
@@ -242,7 +261,10 @@ fn what_cannot_fit_is_a_finding_before_it_is_due() {
     let mut machine = machine();
     machine.ok(freeze_between(day(0, 12), day(8, 0)));
     assert_eq!(findings(&machine, Kind::ScheduleDelayed), [""; 0], "seven days are accepted");
-    machine.ok(PutSchedule { window: Some(window("* 4 * * *")), ..nightly() });
+    machine.ok(PutSchedule {
+        settings: ScheduleSettings { window: Some(window("* 4 * * *")), ..Default::default() },
+        ..nightly()
+    });
     let text = "schedule `nightly` is due at 2024-10-05T00:00:00Z, and freeze `sale` defers it to \
         2024-10-12T02:00:00Z: longer than its `maxDelay` of 7d";
     assert_eq!(findings(&machine, Kind::ScheduleDelayed), [text]);
@@ -252,7 +274,10 @@ fn what_cannot_fit_is_a_finding_before_it_is_due() {
     let stagger = Some(Stagger { at_once: 1, gap: Span::minutes(30) });
     for put in fleet(&mut machine, 2) {
         let (window, max_delay) = (Some(window("* 4 * * *")), Span::hours(12));
-        machine.ok(PutSchedule { window, stagger, max_delay, ..put });
+        machine.ok(PutSchedule {
+            settings: ScheduleSettings { window, stagger, max_delay, ..put.settings },
+            ..put
+        });
     }
     let found = findings(&machine, Kind::ScheduleDelayed);
     assert!(found.len() == 1 && found[0].contains("`app-1`") && found[0].contains("stagger"), "{found:?}");
@@ -267,8 +292,11 @@ fn the_forecast_is_what_happens() {
         machine.ok(PutSchedule {
             timing: Timing::Every { period: Span::hours(17 + 4 * number), phase: Span(0) },
             jitter: Span::minutes(number % 2 * 50),
-            window: (number % 4 != 0).then(|| window("* 2-3 * * *")),
-            stagger: (number != 4).then_some(Stagger { at_once: 2, gap: Span::minutes(50) }),
+            settings: ScheduleSettings {
+                window: (number % 4 != 0).then(|| window("* 2-3 * * *")),
+                stagger: (number != 4).then_some(Stagger { at_once: 2, gap: Span::minutes(50) }),
+                ..put.settings
+            },
             ..put
         });
     }
@@ -295,8 +323,20 @@ fn what_makes_no_sense_is_refused_and_all_of_it_needs_the_third_level() {
     machine.refused(Code::InvalidRequest, PutFreeze { zone: "Mars".into(), ..sale.clone() });
     machine.refused(Code::InvalidRequest, freeze("sale", "2027-11-26", "2027-11-25"));
     machine.refused(Code::UnknownFreeze, RemoveFreeze { name: name("sale") });
-    machine.refused(Code::InvalidTiming, PutSchedule { window: Some(window("* * 31 2 *")), ..nightly() });
-    let nobody = PutSchedule { stagger: Some(Stagger { at_once: 0, gap: Span::minutes(1) }), ..nightly() };
+    machine.refused(
+        Code::InvalidTiming,
+        PutSchedule {
+            settings: ScheduleSettings { window: Some(window("* * 31 2 *")), ..Default::default() },
+            ..nightly()
+        },
+    );
+    let nobody = PutSchedule {
+        settings: ScheduleSettings {
+            stagger: Some(Stagger { at_once: 0, gap: Span::minutes(1) }),
+            ..Default::default()
+        },
+        ..nightly()
+    };
     machine.refused(Code::OutOfRange, nobody.clone());
     let pause = PauseSchedule { name: name("nightly"), reason: "a move".into(), until: Some(day(1, 0)) };
     let commands: [Command; 3] = [sale.into(), nobody.into(), pause.into()];
@@ -332,7 +372,14 @@ mod suite_scale {
             };
             let window = (number % 4 != 0).then(|| cron("* 1-4 * * mon-sat".to_owned()));
             let stagger = number.is_multiple_of(2).then_some(Stagger { at_once: 2, gap: Span::minutes(5) });
-            declare(PutSchedule { timing, window, stagger, ..schedule(&text, &text) }.into());
+            declare(
+                PutSchedule {
+                    timing,
+                    settings: ScheduleSettings { window, stagger, ..Default::default() },
+                    ..schedule(&text, &text)
+                }
+                .into(),
+            );
         }
         let frozen = [(day(3, 0), day(5, 0)), (day(14, 6), day(15, 0)), (day(26, 0), day(28, 0))];
         for (text, (start, end)) in ["a", "b", "c"].into_iter().zip(frozen) {

@@ -140,8 +140,9 @@ impl State {
     /// Returns the credential if the consumer may read it. A forbidden and a missing credential get the same refusal.
     fn subscribed(&self, consumer: &ConsumerName, name: &CredentialName) -> Result<&Credential, Refusal> {
         let subscription = &self.known_consumer(consumer)?.subscription;
-        let is_readable =
-            |row: &&Credential| row.access_for.is_none() && subscription.covers_credential(name, &row.target);
+        let is_readable = |row: &&Credential| {
+            row.settings.access_for.is_none() && subscription.covers_credential(name, &row.target)
+        };
         self.credentials.get(name).filter(is_readable).ok_or_else(|| {
             let message = format!("credential `{name}` is not covered by the subscription");
             Refusal::new(Code::PermissionDenied, message)

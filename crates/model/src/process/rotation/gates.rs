@@ -46,7 +46,8 @@ impl State {
             return false;
         };
         let can_close = |consumer: &Consumer| {
-            consumer.gate && rotation.published_revision.is_none_or(|it| !consumer.has_failed_instance(it))
+            consumer.settings.gate
+                && rotation.published_revision.is_none_or(|it| !consumer.has_failed_instance(it))
         };
         let is_due = self.level() >= Level::FOURTH
             && !rotation.is_closing_gate_connections

@@ -18,13 +18,13 @@ const MOVED: &str = "every required consumer has moved";
 impl State {
     pub(crate) fn overlap_min_of(&self, credential: &CredentialName) -> Span {
         let schedule = self.index.schedule_of(credential).and_then(|name| self.schedules.get(name));
-        schedule.map_or(Span(0), |schedule| schedule.overlap_min)
+        schedule.map_or(Span(0), |schedule| schedule.settings.overlap_min)
     }
 
     /// How long an old version that was seen in use must be idle before it is retired.
     #[must_use]
     pub fn overlap_quiet_of(&self, credential: &CredentialName) -> Span {
-        let declared = self.schedule_of(credential).map(|schedule| schedule.overlap_quiet);
+        let declared = self.schedule_of(credential).map(|schedule| schedule.settings.overlap_quiet);
         declared.filter(|quiet| *quiet > Span(0)).unwrap_or(caps::OVERLAP_QUIET)
     }
 

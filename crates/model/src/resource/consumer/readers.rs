@@ -42,7 +42,8 @@ impl Consumer {
     }
 
     fn may_read(&self, credential: &Credential) -> bool {
-        !self.listen_only && self.subscription.covers_credential(&credential.name, &credential.target)
+        !self.settings.listen_only
+            && self.subscription.covers_credential(&credential.name, &credential.target)
     }
 }
 
@@ -81,7 +82,7 @@ impl State {
     #[must_use]
     pub fn sharing_warning(&self, put: &PutConsumer) -> Option<String> {
         let named = put.subscription.credentials.iter().filter_map(|name| self.credentials.get(name));
-        named.filter(|row| !put.listen_only && !self.is_shared(row)).find_map(|row| {
+        named.filter(|row| !put.settings.listen_only && !self.is_shared(row)).find_map(|row| {
             let other = self.readers_of(row).into_iter().find(|name| **name != put.name)?;
             Some(sharing(row, other, &put.name))
         })
@@ -89,18 +90,22 @@ impl State {
 
     /// Refuses a declaration that adds a credential of another environment or of another consumer.
     pub(super) fn check_isolation(&self, put: &PutConsumer) -> Result<(), Refusal> {
-        check::optional_text("environment", &put.environment)?;
+        check::optional_text("environment", &put.settings.environment)?;
         let old = self.consumers.get(&put.name);
-        let old = old.filter(|old| old.environment == put.environment && old.listen_only == put.listen_only);
+        let old = old.filter(|old| {
+            old.settings.environment == put.settings.environment
+                && old.settings.listen_only == put.settings.listen_only
+        });
         for name in put.subscription.credentials.iter().filter(|name| !old.is_some_and(|old| old.names(name)))
         {
             let credential = self.known_credential(name)?;
-            self.check_environment(&put.name, &put.environment, credential, Code::InvalidRequest)?;
-            if put.listen_only || self.is_shared(credential) {
+            self.check_environment(&put.name, &put.settings.environment, credential, Code::InvalidRequest)?;
+            if put.settings.listen_only || self.is_shared(credential) {
                 continue;
             }
-            let is_isolated =
-                |other: &&Consumer| !put.environment.is_empty() || !other.environment.is_empty();
+            let is_isolated = |other: &&Consumer| {
+                !put.settings.environment.is_empty() || !other.settings.environment.is_empty()
+            };
             if let Some(other) = self.users_beside(&put.name, credential).find(is_isolated) {
                 return refuse(Code::SharedExceptionRequired, sharing(credential, &other.name, &put.name));
             }
@@ -114,12 +119,12 @@ impl State {
         else {
             return Ok(());
         };
-        if consumer.listen_only {
+        if consumer.settings.listen_only {
             let message = format!("consumer `{reader}` is `listenOnly`, and is given no secret");
             return refuse(Code::PermissionDenied, message);
         }
-        self.check_environment(reader, &consumer.environment, credential, Code::PermissionDenied)?;
-        let is_allowed = consumer.environment.is_empty()
+        self.check_environment(reader, &consumer.settings.environment, credential, Code::PermissionDenied)?;
+        let is_allowed = consumer.settings.environment.is_empty()
             || consumer.names(name)
             || self.is_shared(credential)
             || self.readers_of(credential).contains(reader);
@@ -194,7 +199,8 @@ impl State {
         credential: &'a Credential,
     ) -> impl Iterator<Item = &'a Consumer> {
         let readers = self.readers_of(credential);
-        let others = self.consumers.values().filter(move |row| row.name != *consumer && !row.listen_only);
+        let others =
+            self.consumers.values().filter(move |row| row.name != *consumer && !row.settings.listen_only);
         others.filter(move |row| row.names(&credential.name) || readers.contains(&row.name))
     }
 }

@@ -48,21 +48,22 @@ impl State {
     /// target, most overdue first.
     fn turns(&self, schedule: &Schedule) -> Vec<(Schedule, Turn)> {
         let (now, mut cache) = (self.now(), TimingCache::new(self.clock()));
-        let target = schedule.stagger.and_then(|_| Some(&self.credentials.get(&schedule.credential)?.target));
+        let target =
+            schedule.settings.stagger.and_then(|_| Some(&self.credentials.get(&schedule.credential)?.target));
         let mut rows = target.map_or_else(Vec::new, |target| self.schedules_at(target));
         rows.retain(|row| row.name != schedule.name);
         rows.push(schedule);
         let mut starts = target.map_or_else(Starts::default, |target| Starts::at(self, target, &rows, now));
         let mut due: Vec<(Time, &Schedule)> =
             rows.into_iter().filter_map(|row| Some((row.due_at().filter(|at| *at <= now)?, row))).collect();
-        due.sort_by_key(|&(at, row)| (row.stagger.is_some(), at, &row.name));
+        due.sort_by_key(|&(at, row)| (row.settings.stagger.is_some(), at, &row.name));
 
         let (mut actions, mut earliest) = (Vec::new(), now);
         for (due, row) in due {
             let gate = Gate::new(self, &mut cache, row, due);
             let mut action = turn(row, &gate, due, now);
             if matches!(action, Turn::Start) && self.why_left_out(&row.credential).is_none() {
-                if let Some(stagger) = row.stagger {
+                if let Some(stagger) = row.settings.stagger {
                     earliest = earliest.max(starts.room(stagger));
                 }
                 let (at, by) = gate.opening(earliest);

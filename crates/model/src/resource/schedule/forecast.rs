@@ -65,7 +65,7 @@ impl State {
         let (mut cache, mut planned) = (TimingCache::new(clock), Vec::new());
         for (target, schedules) in targets {
             let names: BTreeSet<_> = schedules.iter().map(|row| &row.name).collect();
-            let is_staggered = schedules.iter().any(|row| row.stagger.is_some());
+            let is_staggered = schedules.iter().any(|row| row.settings.stagger.is_some());
             let mut rows = if is_staggered { self.schedules_at(target) } else { schedules };
             rows.sort_by_key(|&row| &row.name);
             let mut simulation = Run { starts: Starts::at(self, target, &rows, now), ..Run::default() };
@@ -151,7 +151,7 @@ impl<'a> Run<'a, '_> {
                     continue;
                 }
                 let cursor = &mut self.cursors[index];
-                if cursor.row.stagger.is_some() {
+                if cursor.row.settings.stagger.is_some() {
                     cursor.queued = now;
                     self.queue.insert((cursor.due, index));
                 } else {
@@ -174,7 +174,7 @@ impl<'a> Run<'a, '_> {
     }
 
     fn room(&self, index: usize) -> Time {
-        self.cursors[index].row.stagger.map_or(Time(0), |stagger| self.starts.room(stagger))
+        self.cursors[index].row.settings.stagger.map_or(Time(0), |stagger| self.starts.room(stagger))
     }
 
     /// Sets a timer and returns true if the schedule's window is closed or a freeze applies.

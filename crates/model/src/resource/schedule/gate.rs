@@ -47,7 +47,7 @@ pub(super) struct Gate<'a> {
 impl<'a> Gate<'a> {
     /// The result is valid for times at or after `from`.
     pub(super) fn new(state: &'a State, cache: &mut TimingCache<'a>, row: &'a Schedule, from: Time) -> Self {
-        let window = row.window.as_ref().map(|window| cache.get(window));
+        let window = row.settings.window.as_ref().map(|window| cache.get(window));
         Self { window, freezes: state.freezes_of(&row.credential, from) }
     }
 
@@ -79,7 +79,7 @@ impl Starts {
     /// Collects the start times that can still defer one of `schedules`. A rotation that has been running for longer
     /// than the shortest gap counts as starting now.
     pub(super) fn at(state: &State, target: &TargetName, schedules: &[&Schedule], now: Time) -> Self {
-        let gaps = || schedules.iter().filter_map(|row| Some(row.stagger?.gap));
+        let gaps = || schedules.iter().filter_map(|row| Some(row.settings.stagger?.gap));
         let (Some(shortest), Some(longest)) = (gaps().min(), gaps().max()) else { return Self::default() };
         let mut starts = Vec::new();
         for name in state.credentials_at(target) {
@@ -111,7 +111,9 @@ impl State {
     /// Whether a window, a stagger or a freeze may defer the schedule's rotations from `now` on.
     #[must_use]
     pub fn may_defer(&self, row: &Schedule, now: Time) -> bool {
-        row.window.is_some() || row.stagger.is_some() || !self.freezes_of(&row.credential, now).is_empty()
+        row.settings.window.is_some()
+            || row.settings.stagger.is_some()
+            || !self.freezes_of(&row.credential, now).is_empty()
     }
 
     /// Returns the expected start of the schedule's next rotation, and the reason for any delay. A stagger counts only

@@ -68,9 +68,7 @@ async fn records_of_machines_are_hidden_by_default() {
         required: false,
         labels: Default::default(),
         silence: Default::default(),
-        environment: String::new(),
-        listen_only: false,
-        gate: false,
+        settings: Default::default(),
         instances: 0,
         channel: Channel::default(),
     };

@@ -148,12 +148,8 @@ impl Site {
             jitter: Span(0),
             misfire: Misfire::RunOnce,
             policy: RotationPolicy::default(),
-            overlap_min: Span(0),
-            window: None,
-            stagger: None,
-            max_delay: Span(0),
+            settings: Default::default(),
             job_wait: Span(0),
-            overlap_quiet: Span(0),
         };
         site.act("admin", schedule);
         site

@@ -212,9 +212,7 @@ async fn a_consumer_shows_its_failure_first_and_what_is_overdue() {
         required: true,
         labels: Default::default(),
         silence: Default::default(),
-        environment: String::new(),
-        listen_only: false,
-        gate: false,
+        settings: Default::default(),
         instances: 0,
         channel: Default::default(),
     });
@@ -318,9 +316,7 @@ impl Fleet {
             shared: None,
             adopt: None,
             unrotated: None,
-            access_for: None,
-            controls: None,
-            address: None,
+            settings: Default::default(),
         });
     }
 
@@ -332,12 +328,8 @@ impl Fleet {
             jitter: Span(0),
             misfire: Misfire::RunOnce,
             policy: RotationPolicy::default(),
-            overlap_min: Span(0),
-            window: None,
-            stagger: None,
-            max_delay: Span(0),
+            settings: Default::default(),
             job_wait: Span(0),
-            overlap_quiet: Span(0),
         });
     }
 

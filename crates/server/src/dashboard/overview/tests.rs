@@ -299,9 +299,7 @@ impl Fleet {
             shared: None,
             adopt: None,
             unrotated: None,
-            access_for: None,
-            controls: None,
-            address: None,
+            settings: Default::default(),
         });
     }
 
@@ -313,9 +311,7 @@ impl Fleet {
             required: true,
             labels: Default::default(),
             silence: Default::default(),
-            environment: String::new(),
-            listen_only: false,
-            gate: false,
+            settings: Default::default(),
             instances: 0,
             channel: Default::default(),
         });
@@ -329,12 +325,8 @@ impl Fleet {
             jitter: Span(0),
             misfire: Misfire::RunOnce,
             policy: Default::default(),
-            overlap_min: Span(0),
-            window: None,
-            stagger: None,
-            max_delay: Span(0),
+            settings: Default::default(),
             job_wait: Span(0),
-            overlap_quiet: Span(0),
         });
     }
 

@@ -162,9 +162,7 @@ impl Site {
                 required: true,
                 labels: Default::default(),
                 silence: Default::default(),
-                environment: String::new(),
-                listen_only: false,
-                gate: false,
+                settings: Default::default(),
                 instances: 0,
                 channel: Channel::default(),
             });

@@ -143,7 +143,7 @@ impl Calendar {
     fn add(&mut self, row: &Row<'_>) {
         add(&mut self.total, &row.cells);
         self.incomplete += usize::from(row.is_incomplete);
-        if let Some(Timing::Cron { expression, zone }) = &row.schedule.window {
+        if let Some(Timing::Cron { expression, zone }) = &row.schedule.settings.window {
             *self.windows.entry((expression.clone(), zone.clone())).or_default() += 1;
         }
         let entry = Entry {
@@ -271,7 +271,7 @@ impl Tally<'_, '_> {
         row.cells[column].starts += 1;
         row.first = row.first.min(at);
         let minute = usize::try_from(at.since(self.columns.from).0 / MINUTE_MS).unwrap_or(usize::MAX);
-        if row.schedule.stagger.is_none()
+        if row.schedule.settings.stagger.is_none()
             && let Some(last) = self.minutes.get_mut(minute)
             && let Some((target, other)) = last.replace((self.target, index))
             && target == self.target
@@ -311,7 +311,7 @@ impl Simulation<'_> {
         let (mut staggered, mut others) = (Vec::new(), Vec::new());
         for index in 0..tally.rows.len() {
             let schedule = tally.rows[index].schedule;
-            if schedule.stagger.is_some() {
+            if schedule.settings.stagger.is_some() {
                 staggered.push(index);
             } else if !self.count_interval(tally, index, budget) {
                 others.push(index);

@@ -3,6 +3,7 @@ use std::time::{Duration, Instant};
 use axum::http::StatusCode;
 use model::{
     command::{PutFreeze, PutSchedule},
+    resource::schedule::ScheduleSettings,
     resource::schedule::{Horizon, Misfire, RotationPolicy, Stagger},
     time::{Span, Time},
     timing::{Clock, Dates, Timing},
@@ -44,9 +45,27 @@ async fn the_counts_match_the_full_forecast() {
     let stagger = Some(Stagger { at_once: 1, gap: Span::minutes(7) });
     put(&node, PutSchedule { jitter: Span::hours(5), ..schedule(0, every(Span::minutes(50))) });
     put(&node, PutSchedule { jitter: Span::hours(1), ..schedule(1, cron("*/20 * * * *")) });
-    put(&node, PutSchedule { window: Some(cron("* 2-4 * * *")), ..schedule(2, every(Span::minutes(10))) });
-    put(&node, PutSchedule { stagger, ..schedule(3, every(Span::hours(1))) });
-    put(&node, PutSchedule { stagger, ..schedule(4, every(Span::days(1))) });
+    put(
+        &node,
+        PutSchedule {
+            settings: ScheduleSettings { window: Some(cron("* 2-4 * * *")), ..Default::default() },
+            ..schedule(2, every(Span::minutes(10)))
+        },
+    );
+    put(
+        &node,
+        PutSchedule {
+            settings: ScheduleSettings { stagger, ..Default::default() },
+            ..schedule(3, every(Span::hours(1)))
+        },
+    );
+    put(
+        &node,
+        PutSchedule {
+            settings: ScheduleSettings { stagger, ..Default::default() },
+            ..schedule(4, every(Span::days(1)))
+        },
+    );
     put(&node, schedule(5, cron("0 9 * * *")));
     put(&node, schedule(6, every(Span::hours(3))));
     // The first rotations are overdue.
@@ -71,7 +90,13 @@ async fn a_cell_opens_to_its_rotations_and_shows_freezes_and_windows() {
     let day = |column: usize| columns.start(column).to_string()[..10].to_owned();
     put(&node, schedule(0, cron("0 9 * * *")));
     put(&node, schedule(1, cron("0 9 * * *")));
-    put(&node, PutSchedule { window: Some(cron("* 22 * * *")), ..schedule(2, cron("0 12 * * *")) });
+    put(
+        &node,
+        PutSchedule {
+            settings: ScheduleSettings { window: Some(cron("* 22 * * *")), ..Default::default() },
+            ..schedule(2, cron("0 12 * * *"))
+        },
+    );
     let freeze = PutFreeze {
         name: "sale".parse().unwrap(),
         owner: "team-shop".into(),
@@ -144,12 +169,8 @@ fn schedule(number: usize, timing: Timing) -> PutSchedule {
         jitter: Span(0),
         misfire: Misfire::RunOnce,
         policy: RotationPolicy::default(),
-        overlap_min: Span(0),
-        window: None,
-        stagger: None,
-        max_delay: Span(0),
+        settings: Default::default(),
         job_wait: Span(0),
-        overlap_quiet: Span(0),
     }
 }
 

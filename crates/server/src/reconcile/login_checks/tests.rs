@@ -179,7 +179,8 @@ async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
         };
         cluster.apply("test", store.into()).unwrap();
         let row = cluster.local().credentials().get(&"c-0".parse().unwrap()).unwrap().clone();
-        let place = Placement { store: "vault".parse().unwrap(), path: "prod/app".into() };
+        let place =
+            Placement { store: "vault".parse().unwrap(), path: "prod/app".into(), keys: Default::default() };
         let put = PutCredential {
             name: row.name,
             identity: row.identity,
@@ -190,9 +191,7 @@ async fn stores_are_checked_too_but_not_while_a_restored_cluster_observes() {
             shared: None,
             adopt: None,
             unrotated: None,
-            access_for: None,
-            controls: None,
-            address: None,
+            settings: Default::default(),
         };
         cluster.apply("test", put.into()).unwrap();
     };

@@ -144,10 +144,8 @@ impl<'a> Round<'a> {
 
 #[cfg(test)]
 mod tests {
-    use model::{
-        finding::Kind as Event,
-        resource::notification::{DeliveryFailure, Selector},
-    };
+    use model::resource::notification::NotificationSettings;
+    use model::{finding::Kind as Event, resource::notification::DeliveryFailure};
 
     use super::*;
 
@@ -240,8 +238,7 @@ mod tests {
         Notification {
             name: "ops".parse().unwrap(),
             owner: "ann".into(),
-            events: [].into(),
-            selector: Selector::default(),
+            settings: NotificationSettings::default(),
             kind: kind.into(),
             params: [].into(),
             access: None,

@@ -4,7 +4,8 @@ use model::{
     command::{PutNotification, PutTarget, RequestGrant},
     finding::Finding,
     process::attempt::StepOutcome,
-    resource::{notification::Selector, target::SecretPolicy},
+    resource::notification::NotificationSettings,
+    resource::target::SecretPolicy,
 };
 
 use super::*;
@@ -75,8 +76,7 @@ fn cluster() -> Arc<FakeCluster> {
         let put = PutNotification {
             name: name.parse().unwrap(),
             owner: "ann".into(),
-            events: [].into(),
-            selector: Selector::default(),
+            settings: NotificationSettings::default(),
             kind: "slack".into(),
             params: [].into(),
             access: None,

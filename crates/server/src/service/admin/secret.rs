@@ -118,7 +118,7 @@ pub(crate) fn find<'a>(
             return Err(CallError::refused(Code::ConsumerSuspended, message));
         }
         return credential
-            .filter(|row| row.access_for.is_none())
+            .filter(|row| row.settings.access_for.is_none())
             .filter(|row| consumer.is_some_and(|c| c.subscription.covers_credential(name, &row.target)))
             .ok_or_else(|| {
                 let message = format!("credential `{name}` is not covered by the subscription");

@@ -74,9 +74,7 @@ fn node_with(limits: Limits) -> Node {
             shared: None,
             adopt: Some(model::command::Adopt { username: name.into(), version: 1, sealed }),
             unrotated: None,
-            access_for: None,
-            controls: None,
-            address: None,
+            settings: Default::default(),
         }
         .into());
     }
@@ -97,9 +95,7 @@ fn register(node: &Node, name: &str, subscription: Subscription) {
         required: true,
         labels: Default::default(),
         silence: Default::default(),
-        environment: String::new(),
-        listen_only: false,
-        gate: false,
+        settings: Default::default(),
         instances: 0,
         channel: Channel::Feed,
     };

@@ -98,7 +98,7 @@ pub(super) fn check_count(field: &str, count: usize, max: usize) -> Result<(), F
 }
 
 pub(super) fn covered<'a>(state: &'a State, gate: &ConsumerName, name: &str) -> Option<&'a Credential> {
-    let row = state.credentials().get(&name.parse().ok()?).filter(|row| row.access_for.is_none())?;
+    let row = state.credentials().get(&name.parse().ok()?).filter(|row| row.settings.access_for.is_none())?;
     state.consumers().get(gate)?.subscription.covers_credential(&row.name, &row.target).then_some(row)
 }
 

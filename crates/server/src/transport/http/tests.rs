@@ -42,9 +42,7 @@ impl Api {
             required: true,
             labels: Default::default(),
             silence: Default::default(),
-            environment: String::new(),
-            listen_only: false,
-            gate: false,
+            settings: Default::default(),
             instances: 0,
             channel: model::resource::consumer::Channel::default(),
         };

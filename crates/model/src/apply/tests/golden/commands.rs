@@ -1,7 +1,10 @@
 //! A command of each kind, with something in each field.
 
 use super::*;
-use crate::command::{RecoverAdmin, RotateSigningKey};
+use crate::{
+    command::{RecoverAdmin, RotateSigningKey},
+    resource::notification::NotificationSettings,
+};
 
 pub(super) fn commands() -> Vec<Command> {
     [
@@ -44,7 +47,7 @@ fn envelopes() -> Vec<Command> {
 
 fn declarations() -> Vec<Command> {
     let reason = || "why".to_owned();
-    let place = Placement { store: name("files"), path: "p/q".into() };
+    let place = Placement { store: name("files"), path: "p/q".into(), keys: Default::default() };
     let shared = Exception { owner: "ann".into(), reason: reason(), ends: Time(9) };
     let put = PutCredential {
         stores: vec![place],
@@ -318,8 +321,10 @@ pub(super) fn notification() -> PutNotification {
     PutNotification {
         name: name("ops"),
         owner: "ann".into(),
-        events: [finding::Kind::GrantWaiting, finding::Kind::ReviewOverdue].into(),
-        selector,
+        settings: NotificationSettings {
+            events: [finding::Kind::GrantWaiting, finding::Kind::ReviewOverdue].into(),
+            selector,
+        },
         kind: "smtp".into(),
         params: [("host".into(), "mail".into())].into(),
         access: Some(sealed(8)),

@@ -26,10 +26,12 @@ use crate::{
     process::attempt::{
         AtPlace, FailureClass, Job, Liveness, PlaceStatus, Progress, Sight, Step, StepOutcome,
     },
+    resource::consumer::ConsumerSettings,
+    resource::credential::CredentialSettings,
+    resource::notification::NotificationSettings,
     resource::{
         consumer::{Channel, Subscription, Webhook},
         credential::{Controls, Exception, Placement},
-        notification::Selector,
         schedule::{Misfire, OverlapEnd, Stagger},
         signals::{Delivery, StreamChange, StreamSettings, StreamStatus},
     },
@@ -261,8 +263,10 @@ impl Move {
             _ => PutNotification {
                 name,
                 owner: pick(&["ann", ""], self.c / 8).into(),
-                events: [pick(&finding::Kind::ALL, self.c)].into(),
-                selector: Selector::default(),
+                settings: NotificationSettings {
+                    events: [pick(&finding::Kind::ALL, self.c)].into(),
+                    ..Default::default()
+                },
                 kind: "smtp".into(),
                 params: BTreeMap::new(),
                 access: Some(sealed(6)),
@@ -284,7 +288,11 @@ impl Move {
             self.b,
         );
         let stores = if self.c.is_multiple_of(2) {
-            vec![Placement { store: "files".parse().unwrap(), path: pick(&["x", "y"], self.b).into() }]
+            vec![Placement {
+                store: "files".parse().unwrap(),
+                path: pick(&["x", "y"], self.b).into(),
+                keys: Default::default(),
+            }]
         } else {
             Vec::new()
         };
@@ -298,7 +306,7 @@ impl Move {
         let ends = super::super::machine::START.plus(Span::days(300));
         let unrotated = Some(Exception { owner: "ann".into(), reason: "compiled in".into(), ends });
         let controls = Some(Box::new(Controls { report_use: true, ..Controls::default() }));
-        PutCredential { unrotated, controls, ..put }
+        PutCredential { unrotated, settings: CredentialSettings { controls, ..put.settings }, ..put }
     }
 
     fn put_schedule(&self) -> PutSchedule {
@@ -307,8 +315,9 @@ impl Move {
         put.jitter = Span::minutes(u64::from(self.c));
         put.policy.on_overlap_end = pick(&[OverlapEnd::Retire, OverlapEnd::Hold, OverlapEnd::Abort], self.c);
         put.policy.max_attempts = u32::from(self.c % 4);
-        put.window = (self.a / 16).is_multiple_of(3).then(|| super::super::windows::window("* 2-4 * * *"));
-        put.stagger =
+        put.settings.window =
+            (self.a / 16).is_multiple_of(3).then(|| super::super::windows::window("* 2-4 * * *"));
+        put.settings.stagger =
             (self.a / 16).is_multiple_of(2).then_some(Stagger { at_once: 1, gap: Span::minutes(5) });
         put
     }
@@ -368,8 +377,17 @@ impl Move {
                 let environment =
                     if is_third { pick(&["", "", "production", "staging"], self.b / 4) } else { "" };
                 let listen_only = is_third && self.b.is_multiple_of(7);
-                PutConsumer { subscription, channel, environment: environment.into(), listen_only, ..put }
-                    .into()
+                PutConsumer {
+                    subscription,
+                    channel,
+                    settings: ConsumerSettings {
+                        environment: environment.into(),
+                        listen_only,
+                        ..put.settings
+                    },
+                    ..put
+                }
+                .into()
             }
             2 => RemoveConsumer { name: who() }.into(),
             3..=5 => Deliver { upto: [(who(), last + u64::from(self.c == 0))].into() }.into(),

@@ -6,6 +6,7 @@ use crate::{
     level::Level,
     name::RotationId,
     process::{attempt::Step, rotation::Stage},
+    resource::consumer::ConsumerSettings,
     time::Span,
 };
 
@@ -15,7 +16,10 @@ const OVERLAP_MAX: Span = Span::hours(1);
 fn draining(level: Level, others: &[&str]) -> (Machine, RotationId) {
     let mut machine = Machine::alternating();
     machine.ok(RaiseLevel { to: level });
-    machine.ok(PutConsumer { gate: true, ..consumer("edge", true) });
+    machine.ok(PutConsumer {
+        settings: ConsumerSettings { gate: true, ..Default::default() },
+        ..consumer("edge", true)
+    });
     for other in others {
         machine.ok(consumer(other, true));
     }

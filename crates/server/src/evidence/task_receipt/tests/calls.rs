@@ -5,6 +5,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use model::{
     access::token::Role,
     command::{AdmitCaller, PutConsumer},
+    resource::consumer::ConsumerSettings,
     resource::consumer::{Channel, Subscription},
 };
 
@@ -107,9 +108,7 @@ fn with_gate() -> Node {
             channel: Channel::Feed,
             labels: Default::default(),
             silence: Default::default(),
-            environment: String::new(),
-            listen_only: false,
-            gate: name == "gate",
+            settings: ConsumerSettings { gate: name == "gate", ..Default::default() },
         };
         apply(&node, consumer);
         node.issue(name, Role::Consumer, Some(name), None);

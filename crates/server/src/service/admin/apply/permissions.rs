@@ -99,7 +99,7 @@ fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
             .then(|| format!("other tokens could obtain leases for identity `{}`", put.name));
     }
     if let Command::PutConsumer(put) = command {
-        if put.gate && !before.consumers().get(&put.name).is_some_and(|old| old.gate) {
+        if put.settings.gate && !before.consumers().get(&put.name).is_some_and(|old| old.settings.gate) {
             return Some(format!("as a gate, consumer `{}` would act on behalf of workloads", put.name));
         }
         return widens_consumer(before, put);
@@ -114,8 +114,8 @@ fn why_it_shares_secrets(before: &State, command: &Command) -> Option<String> {
 fn widens_consumer(before: &State, put: &PutConsumer) -> Option<String> {
     let row = before.consumers().get(&put.name)?;
     let (old, new) = (&row.subscription, &put.subscription);
-    let loses_restriction = (row.listen_only && !put.listen_only)
-        || (!row.environment.is_empty() && row.environment != put.environment);
+    let loses_restriction = (row.settings.listen_only && !put.settings.listen_only)
+        || (!row.settings.environment.is_empty() && row.settings.environment != put.settings.environment);
     let target_of = |name| before.credentials().get(name).map(|row| &row.target);
     let is_new = |name| !target_of(name).is_some_and(|target| old.covers_credential(name, target));
     let covers_more = !old.all
@@ -129,7 +129,7 @@ fn widens_consumer(before: &State, put: &PutConsumer) -> Option<String> {
 /// Detects a credential that would reach additional consumers or stores.
 fn moves_credential(before: &State, put: &PutCredential) -> Option<String> {
     let old = before.credentials().get(&put.name);
-    if put.access_for.as_ref() != old.and_then(|old| old.access_for.as_ref()) {
+    if put.settings.access_for.as_ref() != old.and_then(|old| old.settings.access_for.as_ref()) {
         return Some(format!("`accessFor` of credential `{}` decides how Revolve logs in", put.name));
     }
     let old = old?;

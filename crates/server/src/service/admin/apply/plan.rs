@@ -262,19 +262,22 @@ impl Parser<'_> {
         let password = SecretString::from(mem::take(&mut wire.adopt_password));
         // Every credential is in this store, so naming it adds nothing.
         wire.stores.retain(|placement| {
-            placement.store != BUILTIN || !placement.path.is_empty() || self.has_store(BUILTIN)
+            placement.store != BUILTIN
+                || !placement.path.is_empty()
+                || !placement.keys.is_empty()
+                || self.has_store(BUILTIN)
         });
         let mut put = PutCredential::try_from(wire)?;
         if let Some(target) = self.target_named(&put.target)
             && let Ok(kind) = target::kind(&target.provider)
         {
             kind.supports(target, &put.strategy).map_err(|error| FieldError::new("strategy", error))?;
-            if let Some(address) = &put.address {
+            if let Some(address) = &put.settings.address {
                 let consumer_target = consumer_address::apply(target, Some(address))?;
                 let field = if address.host.is_empty() { "database" } else { "consumerHost" };
                 kind.check(&consumer_target).map_err(|error| FieldError::new(field, error))?;
             }
-            if put.controls.as_ref().is_some_and(|it| it.is_watched()) && !kind.shows_sessions() {
+            if put.settings.controls.as_ref().is_some_and(|it| it.is_watched()) && !kind.shows_sessions() {
                 let problem = format!(
                     "a `{}` target reports no sessions or rights: describe the control in `unverified`",
                     target.provider
@@ -285,7 +288,7 @@ impl Parser<'_> {
         for placement in &put.stores {
             let row = self.state.stores().get(&placement.store);
             if let Some(kind) = row.and_then(|row| store::kind(&row.kind).ok()) {
-                kind.check_path(placement.secret()).map_err(|error| FieldError::new("stores", error))?;
+                kind.check_path(&placement.path).map_err(|error| FieldError::new("stores", error))?;
             }
         }
         put.adopt = self.adopt(&put, &password)?;
@@ -298,7 +301,7 @@ impl Parser<'_> {
 
     /// Refuses an `accessFor` that would lock Revolve out.
     fn check_own_login(&self, put: &PutCredential) -> Result<(), FieldError> {
-        let Some(access) = &put.access_for else { return Ok(()) };
+        let Some(access) = &put.settings.access_for else { return Ok(()) };
         let description = match &access.system {
             System::Target(name) => {
                 self.target_named(name).and_then(|it| Some(target::kind(&it.provider).ok()?.description()))

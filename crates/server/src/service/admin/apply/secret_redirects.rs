@@ -57,9 +57,9 @@ fn needs_admin(before: &State, command: &Command) -> Option<FieldError> {
         let server = |address: Option<&ConsumerAddress>| {
             address.map(|it| (it.host.clone(), it.port)).unwrap_or_default()
         };
-        let old = before.credentials().get(&put.name).and_then(|row| row.address.as_deref());
+        let old = before.credentials().get(&put.name).and_then(|row| row.settings.address.as_deref());
         let problem = "decides where the credential's secret is sent: let an admin declare it";
-        return (server(old) != server(put.address.as_deref()))
+        return (server(old) != server(put.settings.address.as_deref()))
             .then(|| FieldError::new("consumerHost", problem));
     }
     let Command::PutTarget(put) = command else { return None };
@@ -143,6 +143,7 @@ fn borrowed(proof: &'static str) -> Redirect {
 
 #[cfg(test)]
 mod tests {
+    use model::resource::notification::NotificationSettings;
     use std::collections::BTreeMap;
 
     use model::{
@@ -216,8 +217,7 @@ mod tests {
             let put = |params, access| PutNotification {
                 name: "it".parse().unwrap(),
                 owner: "ann".into(),
-                events: [].into(),
-                selector: Default::default(),
+                settings: NotificationSettings::default(),
                 kind: kind.name.into(),
                 params,
                 access,

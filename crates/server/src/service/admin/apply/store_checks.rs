@@ -89,8 +89,7 @@ fn check_apart(
     for row in after.credentials().values() {
         for placement in &row.stores {
             let Some(store) = after.stores().get(&placement.store) else { continue };
-            let location =
-                store::kind(&store.kind).ok().and_then(|kind| kind.place(store, placement.secret()));
+            let location = store::kind(&store.kind).ok().and_then(|kind| kind.place(store, &placement.path));
             let Some(location) = location else { continue };
             let is_new = changed.contains(&row.name) || moved.contains(&store.name);
             let location = format!("{} {location}", store.kind);
@@ -100,7 +99,7 @@ fn check_apart(
                 continue;
             };
             if is_new || was_new {
-                let (name, secret) = (&row.name, placement.secret());
+                let (name, secret) = (&row.name, &placement.path);
                 call.note_object("credential", name.as_str());
                 let problem = format!(
                     "credential `{name}`: stores `{}` and `{other_store}` point to the same backend, where credential `{other}` already uses the secret `{secret}`",

@@ -295,7 +295,7 @@ fn check_for(call: &Call, before: &State, after: &State, command: &Command) -> O
         && before
             .credentials()
             .get(&put.name)
-            .is_none_or(|old| old.strategy != put.strategy || old.address != put.address)
+            .is_none_or(|old| old.strategy != put.strategy || old.settings.address != put.settings.address)
     {
         rotated = Some(&put.name);
         (&put.target, Some(put.strategy.clone()))
@@ -389,7 +389,7 @@ fn overlap_without_consumers(state: &State, put: &PutSchedule) -> Option<String>
         let mut consumers = state.consumers().values().filter(|consumer| consumer.required);
         consumers.any(|it| it.subscription.covers_credential(&credential.name, &credential.target))
     };
-    if has_required_consumer(credential) || credential.access_for.is_some() {
+    if has_required_consumer(credential) || credential.settings.access_for.is_some() {
         return None;
     }
     Some(match credential.strategy {

@@ -133,6 +133,6 @@ fn local(row: &Schedule, clocks: &WallClocks<'_>, at: Time) -> String {
     if at == Time::MAX {
         return "never".to_owned();
     }
-    let window = row.window.as_ref().filter(|_| matches!(row.timing, Timing::Every { .. }));
+    let window = row.settings.window.as_ref().filter(|_| matches!(row.timing, Timing::Every { .. }));
     clocks.show(window.unwrap_or(&row.timing).zone(), Time(at.0 - at.0 % 1_000))
 }

@@ -252,9 +252,7 @@ fn consumer(receiver: &Receiver, subscription: Subscription) -> PutConsumer {
         required: true,
         labels: Default::default(),
         silence: Default::default(),
-        environment: String::new(),
-        listen_only: false,
-        gate: false,
+        settings: Default::default(),
         instances: 0,
         channel: Channel::Webhook(webhook),
     }

@@ -258,9 +258,7 @@ async fn an_acknowledgement_from_before_a_restore_or_subscription_change_is_igno
                 channel,
                 labels,
                 silence,
-                environment: String::new(),
-                listen_only: false,
-                gate: false,
+                settings: Default::default(),
             }
             .into(),
         );
