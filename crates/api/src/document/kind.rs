@@ -161,7 +161,12 @@ macro_rules! kinds {
                         (Kind::$kind, it.name.clone(), Spec::$kind(it.into()), status, it.summary())
                     })*
                 };
-                let metadata = Metadata { name, labels: message.labels.clone() };
+                let metadata = Metadata {
+                    name,
+                    labels: message.labels.clone(),
+                    generation: (message.generation > 0).then_some(message.generation),
+                    expected_generation: None,
+                };
                 Some(Self { api_version: API_VERSION, kind, metadata, spec, status, summary })
             }
         }
@@ -233,7 +238,8 @@ fn get<M: ResourceMessage>(
 }
 
 fn labelled(kind: Kind, state: &State, name: &str, resource: v1::Resource) -> v1::Resource {
-    v1::Resource { labels: state.labels_of(&format!("{kind}/{name}")).clone(), ..resource }
+    let id = format!("{kind}/{name}");
+    v1::Resource { labels: state.labels_of(&id).clone(), generation: state.generation_of(&id), ..resource }
 }
 
 fn list<'a, M: ResourceMessage>(

@@ -29,6 +29,7 @@ pub struct Declaration<Name = String> {
     pub kind: Kind,
     pub name: Name,
     pub labels: BTreeMap<String, String>,
+    pub expected_generation: Option<u64>,
     pub spec: Spec,
 }
 
@@ -47,12 +48,17 @@ pub struct Resource {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Metadata<Name = String> {
     pub name: Name,
     /// Labels for grouping resources
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// Grows whenever the spec or the labels change
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
+    #[serde(default, skip_serializing)]
+    pub expected_generation: Option<u64>,
 }
 
 /// A resource's row in a list.
@@ -78,7 +84,8 @@ impl<Name> Declaration<Name> {
         name: impl FnOnce(Name) -> String,
         secrets: ReadSecret<'_, E>,
     ) -> Result<v1::Resource, E> {
-        Ok(v1::Resource { labels: self.labels, ..self.spec.declare(name(self.name), secrets)? })
+        let message = self.spec.declare(name(self.name), secrets)?;
+        Ok(v1::Resource { labels: self.labels, expected_generation: self.expected_generation, ..message })
     }
 }
 
@@ -192,6 +199,18 @@ pub(super) fn declared_metadata() -> Schema {
                 "description": "Labels for grouping resources, such as `team: payments`",
                 "additionalProperties": { "type": ["string", "number", "boolean"] },
             },
+            "generation": {
+                "type": "integer",
+                "minimum": 0,
+                "maximum": i64::MAX,
+                "description": "Ignored, so that the output of `get` can be applied",
+            },
+            "expectedGeneration": {
+                "type": "integer",
+                "minimum": 0,
+                "maximum": i64::MAX,
+                "description": "Apply only if the resource has this generation; 0 means that it must not exist",
+            },
         },
         "required": ["name"],
         "additionalProperties": false,
@@ -253,6 +272,7 @@ impl<'de, Name: Deserialize<'de>> de::Visitor<'de> for Fields<Name> {
             kind: kind.ok_or_else(|| M::Error::missing_field("kind"))?,
             name: metadata.name,
             labels: metadata.labels,
+            expected_generation: metadata.expected_generation,
             spec: spec.ok_or_else(|| M::Error::missing_field("spec"))?,
         })
     }

@@ -169,7 +169,7 @@ impl Register {
             gate: before.gate,
             ..v1::Consumer::default()
         };
-        v1::Resource { kind: Some(Consumer(consumer)), labels: existing.labels }
+        v1::Resource { kind: Some(Consumer(consumer)), labels: existing.labels, ..Default::default() }
     }
 }
 
@@ -188,7 +188,7 @@ mod tests {
             Some(v1::Webhook { url: "https://edge.example/".into(), sign_with: "edge-hook".into() });
         let before = v1::Consumer { webhook: webhook.clone(), owner: "other".into(), ..Default::default() };
         let labels = [("team".to_owned(), "shop".to_owned())].into();
-        let declared = v1::Resource { kind: Some(Consumer(before)), labels };
+        let declared = v1::Resource { kind: Some(Consumer(before)), labels, ..Default::default() };
         let merged = register.over(declared.clone());
         let Some(Consumer(consumer)) = merged.kind else { panic!("it is a consumer") };
         assert_eq!((consumer.webhook, consumer.owner.as_str()), (webhook, "team"));

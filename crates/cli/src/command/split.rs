@@ -254,7 +254,12 @@ impl Split<'_> {
         }
         credentials.retain(|it| it != credential);
         credentials.extend(subscribed.then(|| credential.to_owned()));
-        self.apply(vec![v1::Resource { kind: Some(Message::Consumer(consumer)), labels }]).await
+        self.apply(vec![v1::Resource {
+            kind: Some(Message::Consumer(consumer)),
+            labels,
+            ..Default::default()
+        }])
+        .await
     }
 
     async fn apply(&self, resources: Vec<v1::Resource>) -> Result<(), Error> {
@@ -292,7 +297,7 @@ impl Split<'_> {
     }
 
     async fn consumer(&self, name: &str) -> Result<(v1::Consumer, BTreeMap<String, String>), Error> {
-        let v1::Resource { kind, labels } = self.resource(Kind::Consumer, name).await?;
+        let v1::Resource { kind, labels, .. } = self.resource(Kind::Consumer, name).await?;
         if let Some(Message::Consumer(it)) = kind { Ok((it, labels)) } else { Err(unknown_answer()) }
     }
 

@@ -76,6 +76,8 @@ pub fn diff(change: &Change, now: Time) -> io::Result<String> {
 }
 
 fn document(resource: Option<&Resource>) -> io::Result<String> {
-    let Some(resource) = resource.cloned() else { return Ok(String::new()) };
+    let Some(mut resource) = resource.cloned() else { return Ok(String::new()) };
+    // It differs after every change, and is not part of the declaration.
+    resource.metadata.generation = None;
     output::yaml(&Resource { spec: resource.spec.without_deprecated_names(), ..resource })
 }

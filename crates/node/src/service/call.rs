@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use model::{
     State,
     access::token::Role,
-    command::{Command, acting, once},
+    command::{Command, IfGeneration, acting, once},
     level::Level,
     outcome::CommandEffect,
     refusal::Code,
@@ -118,7 +118,16 @@ impl Call {
 
     /// Commits a command in the caller's name.
     pub async fn propose(&self, command: impl Into<Command>) -> Result<CommandEffect, CallError> {
-        self.propose_as("", command.into()).await
+        self.propose_as("", None, command.into()).await
+    }
+
+    /// Commits a command. With a precondition, it applies only if that resource (`kind/name`) has that generation.
+    pub(crate) async fn propose_if(
+        &self,
+        precondition: Option<(String, u64)>,
+        command: Command,
+    ) -> Result<CommandEffect, CallError> {
+        self.propose_as("", precondition, command).await
     }
 
     /// Commits a command at most once per idempotency key.
@@ -126,10 +135,15 @@ impl Call {
         if !self.key.is_empty() {
             self.check_key(&self.local_state())?;
         }
-        self.propose_as(&self.key, command.into()).await
+        self.propose_as(&self.key, None, command.into()).await
     }
 
-    async fn propose_as(&self, key: &str, command: Command) -> Result<CommandEffect, CallError> {
+    async fn propose_as(
+        &self,
+        key: &str,
+        precondition: Option<(String, u64)>,
+        command: Command,
+    ) -> Result<CommandEffect, CallError> {
         let mut state = self.local_state();
         self.check_token_scope(&state, &command)?;
         for _ in 0..JUDGED_AT_MOST {
@@ -146,7 +160,13 @@ impl Call {
             if !key.is_empty() {
                 actor = once(&actor, key);
             }
-            match self.context.consensus.propose(actor, command.clone()).await? {
+            let proposal = match precondition.clone() {
+                Some((resource, generation)) => {
+                    IfGeneration { resource, generation, command: Box::new(command.clone()) }.into()
+                }
+                None => command.clone(),
+            };
+            match self.context.consensus.propose(actor, proposal).await? {
                 Err(refusal) if refusal.code == Code::PoliciesChanged => state = self.current_state().await?,
                 outcome => return outcome.map_err(CallError::RefusedByModel),
             }

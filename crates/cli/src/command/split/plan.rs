@@ -249,7 +249,7 @@ impl Declared {
         let labelled = |kind, labels: &BTreeMap<String, String>| {
             let mut labels = labels.clone();
             labels.insert(SPLIT_FROM.to_owned(), shared.name.clone());
-            v1::Resource { kind: Some(kind), labels }
+            v1::Resource { kind: Some(kind), labels, ..Default::default() }
         };
         Ok(vec![
             labelled(Message::Identity(identity), &old_resource.labels),

@@ -130,14 +130,16 @@ async fn rehearse_on(
     let (mut outcomes, mut labelled) = (Vec::with_capacity(planned.len()), Vec::with_capacity(planned.len()));
     let mut pace = Pace::new();
     for (change, command) in planned {
-        let actor = call.actor(before);
-        let mut apply = |command| {
-            let outcome = state.apply(&StampedCommand { at, actor: actor.clone(), command });
-            outcome.map_err(|refusal| {
-                call.note_object(change.kind.as_str(), &change.name);
-                at_place(CallError::Refused(refusal), &change.place)
-            })
+        let refused = |refusal| {
+            call.note_object(change.kind.as_str(), &change.name);
+            at_place(CallError::Refused(refusal), &change.place)
         };
+        if let Some((resource, generation)) = change.precondition() {
+            state.check_generation(&resource, generation).map_err(refused)?;
+        }
+        let actor = call.actor(before);
+        let mut apply =
+            |command| state.apply(&StampedCommand { at, actor: actor.clone(), command }).map_err(refused);
         outcomes.push(apply(command.clone())?);
         let labels = change.labels.clone().map(|set| apply(set.into())).transpose()?;
         labelled.push(labels.is_some_and(|outcome| outcome != CommandEffect::Unchanged));
@@ -178,12 +180,14 @@ async fn propose(
     is_only_command: bool,
 ) -> Result<CommandEffect, CallError> {
     let mut effect = CommandEffect::Unchanged;
+    // It guards the first command, which then advances the generation.
+    let mut precondition = planned.precondition();
     let labels = planned.labels.clone().filter(|_| labelled).map(Command::from);
     for (command, is_only_command) in
         [(command.cloned(), is_only_command), (labels, is_only_command && command.is_none())]
     {
         let Some(command) = command else { continue };
-        let outcome = call.propose(command).await.map_err(|error| {
+        let outcome = call.propose_if(precondition.take(), command).await.map_err(|error| {
             call.note_object(planned.kind.as_str(), &planned.name);
             if is_only_command { error } else { error.after_partial_commit() }
         })?;

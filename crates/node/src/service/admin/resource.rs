@@ -1,14 +1,28 @@
-//! Reads and removes resources.
+//! Reads, watches and removes resources.
 
-use api::{resource::Kind, v1};
+use std::sync::Arc;
+
+use api::{
+    resource::Kind,
+    v1::{self, watch_resources_response::Event},
+};
 use model::{
+    State,
     access::token::Role,
     command::{ForgetOldServers, ReleaseCredential},
+    level::Level,
     refusal::Code,
 };
 
 use super::page;
-use crate::{error::CallError, service::call::Call};
+use crate::{
+    consensus::ConsensusError,
+    error::CallError,
+    service::{
+        call::Call,
+        stream::{StreamEnd, StreamSender},
+    },
+};
 
 pub(super) async fn get_resource(
     call: &Call,
@@ -70,4 +84,49 @@ pub(super) async fn forget_old_servers(
 
 pub(super) fn unknown(kind: Kind, name: &str) -> CallError {
     CallError::refused(kind.unknown(), format!("there is no {kind} `{name}`"))
+}
+
+pub(super) async fn watch_resources(
+    call: Arc<Call>,
+    request: v1::WatchResourcesRequest,
+    sender: Arc<StreamSender<v1::WatchResourcesResponse>>,
+) -> Result<(), StreamEnd> {
+    let kind = Kind::named(request.kind).map_err(CallError::from)?;
+    let send = |event| sender.send(v1::WatchResourcesResponse { event: Some(event) });
+    let mut progress = call.context.consensus.watch();
+    let mut sent = call.current_state().await?;
+    require_generations(&sent)?;
+    let mut page_token = String::new();
+    loop {
+        let page = page::rows(kind.list(&sent, &page_token, call.now()).map_err(CallError::from)?, 0);
+        for resource in page.rows {
+            send(Event::Resource(resource)).await?;
+        }
+        page_token = page.next;
+        if page_token.is_empty() {
+            break;
+        }
+    }
+    send(Event::Synced(true)).await?;
+    let prefix = format!("{kind}/");
+    loop {
+        progress.borrow_and_update();
+        let state = call.local_state();
+        let changed = state.resources_changed_since(&sent);
+        let names: Vec<_> = changed.filter_map(|id| id.strip_prefix(&prefix)).map(str::to_owned).collect();
+        for name in names {
+            let resource = kind.get(&state, &name, call.now()).map_err(CallError::from)?;
+            send(resource.map_or(Event::Removed(name), Event::Resource)).await?;
+        }
+        sent = state;
+        progress.changed().await.map_err(|_| CallError::ShuttingDown)?;
+    }
+}
+
+pub(super) fn require_generations(state: &State) -> Result<(), CallError> {
+    if state.level() >= Level::FOURTH {
+        return Ok(());
+    }
+    let message = format!("generations need feature level 4, and the cluster is at level {}", state.level());
+    Err(ConsensusError::Unsupported(message).into())
 }

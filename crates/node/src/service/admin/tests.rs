@@ -2,6 +2,7 @@
 
 mod approvals;
 mod detours;
+mod generations;
 mod jobs;
 mod keys;
 mod leases;

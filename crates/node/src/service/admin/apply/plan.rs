@@ -35,12 +35,20 @@ pub struct PlannedChange {
     pub name: String,
     pub labels: Option<SetLabels>,
     pub(super) is_new: bool,
+    pub(super) expected_generation: Option<u64>,
     pub timing: Option<Timing>,
     /// The jitter of a schedule.
     pub(super) delay: Span,
     pub secret: SuppliedSecret,
     /// The user that logged in successfully with the adopted password.
     pub(super) logged_in: Option<String>,
+}
+
+impl PlannedChange {
+    /// The resource as `kind/name` and the generation that it must have, if the request names one.
+    pub(super) fn precondition(&self) -> Option<(String, u64)> {
+        self.expected_generation.map(|generation| (format!("{}/{}", self.kind, self.name), generation))
+    }
 }
 
 /// The secret that came with a declaration.
@@ -99,6 +107,10 @@ pub(super) async fn plan(
         call.note_object(kind.as_str(), &name);
         let place = format!("{place} ({kind} `{name}`)");
         let labels = labels(state, kind, &name, &resource);
+        let expected_generation = resource.expected_generation;
+        if expected_generation.is_some() {
+            crate::service::admin::resource::require_generations(state)?;
+        }
         let parsed = parser.read(resource).map_err(|error| at_place(error, &place));
         let (command, timing, secret) = parsed?;
         let delay = if let Command::PutSchedule(put) = &command {
@@ -107,8 +119,18 @@ pub(super) async fn plan(
             Span(0)
         };
         let is_new = !kind.contains(state, &name)?;
-        let change =
-            PlannedChange { place, kind, name, labels, is_new, timing, delay, secret, logged_in: None };
+        let change = PlannedChange {
+            place,
+            kind,
+            name,
+            labels,
+            is_new,
+            expected_generation,
+            timing,
+            delay,
+            secret,
+            logged_in: None,
+        };
         planned.push((change, command));
         pace.part_done().await;
     }
