@@ -1,21 +1,25 @@
 //! Renews the client certificate, and updates the trusted CAs when the cluster replaces its own.
 
-use std::{collections::BTreeSet, fs, io, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use api::v1::{GetAuthoritiesRequest, RenewCertificateRequest};
-use client::ClientCertificate;
-use model::time::Time;
+use client::{
+    ClientCertificate,
+    v1::{GetAuthoritiesRequest, RenewCertificateRequest},
+};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use secrecy::ExposeSecret as _;
-use server::pem;
+use sha2::{Digest as _, Sha256};
 
-use super::write::{self, Access};
 use crate::{
-    app::{self, App},
-    exit::CommandError,
-    output::when,
-    settings::replacement_of,
+    AgentError, Connector, clock,
+    write::{self, Access},
 };
 
 /// Operators wait twice this long between distributing a new root key and activating it.
@@ -25,8 +29,8 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(3_600);
 const PEM_END: &str = "-----END CERTIFICATE-----";
 
 /// Periodically updates the trusted CAs and renews the certificate. Never returns.
-pub async fn keep_current(app: &App, state: &Path) {
-    if app.settings.client_certificate_file().is_some_and(|path| write::check(path).is_err()) {
+pub async fn keep_current(connector: &impl Connector, state: &Path) {
+    if connector.client_certificate_file().is_some_and(|path| write::check(path).is_err()) {
         tracing::warn!(
             "the certificate file is read-only: renewals go to `{}`, which must outlive restarts",
             state.display()
@@ -35,8 +39,8 @@ pub async fn keep_current(app: &App, state: &Path) {
     let mut last_renewal: Option<tokio::time::Instant> = None;
     loop {
         // The follower already logs an unreachable cluster, and older nodes do not support this call.
-        let is_replaced = follow_authorities(app, state).await.unwrap_or_else(|error| {
-            if matches!(error, CommandError::Client(_)) {
+        let is_replaced = follow_authorities(connector, state).await.unwrap_or_else(|error| {
+            if matches!(error, AgentError::Client(_)) {
                 tracing::debug!("failed to fetch the certificate authorities: {error}");
             } else {
                 tracing::warn!("failed to update the certificate authorities: {error}");
@@ -45,7 +49,7 @@ pub async fn keep_current(app: &App, state: &Path) {
         });
         if is_replaced || last_renewal.is_none_or(|at| at.elapsed() >= RENEWAL_PAUSE) {
             last_renewal = Some(tokio::time::Instant::now());
-            if let Err(error) = renew_if_due(app, state, is_replaced).await {
+            if let Err(error) = renew_if_due(connector, state, is_replaced).await {
                 tracing::warn!("failed to renew the client certificate: {error}");
             }
         }
@@ -54,20 +58,20 @@ pub async fn keep_current(app: &App, state: &Path) {
 }
 
 /// Updates the trusted CAs. Returns whether the CA that issued the agent's certificate is being replaced.
-async fn follow_authorities(app: &App, state: &Path) -> Result<bool, CommandError> {
-    let (Some(trusted), Some(path)) = (app.settings.ca()?, app.settings.ca_file()) else { return Ok(false) };
-    let response = app.client()?.get_authorities(GetAuthoritiesRequest {}).await?;
+async fn follow_authorities(connector: &impl Connector, state: &Path) -> Result<bool, AgentError> {
+    let (Some(trusted), Some(path)) = (connector.ca()?, connector.ca_file()) else { return Ok(false) };
+    let response = connector.connect()?.get_authorities(GetAuthoritiesRequest {}).await?;
     let listed_path = state.join("authorities.pem");
     let previous = match fs::read_to_string(&listed_path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        read => read?,
+        read => read.map_err(unreadable(&listed_path))?,
     };
     let (trusted, previous) = (certificates(&trusted), certificates(&previous));
     // Keep CAs that the cluster never listed, because the operator added them.
     let desired = &(&trusted - &previous) | &certificates(&response.ca_pem);
     if desired != trusted {
         let text: String = desired.into_iter().flat_map(|block| [block, "\n"]).collect();
-        write::put(&replacement_of(path, state)?, &text, Access::default())?;
+        write::put(&replacement_of(path, state).map_err(unreadable(path))?, &text, Access::default())?;
         tracing::info!("the certificate authorities of the cluster have changed");
     }
     write::put(&listed_path, &response.ca_pem, Access::default())?;
@@ -78,49 +82,58 @@ fn certificates(text: &str) -> BTreeSet<&str> {
     text.split_inclusive(PEM_END).filter_map(|part| part.get(part.find("-----BEGIN")?..)).collect()
 }
 
-async fn renew_if_due(app: &App, state: &Path, is_replaced: bool) -> Result<(), CommandError> {
-    let settings = &app.settings;
+async fn renew_if_due(connector: &impl Connector, state: &Path, is_replaced: bool) -> Result<(), AgentError> {
     let (Some(certificate_and_key), Some(path)) =
-        (settings.client_certificate()?, settings.client_certificate_file())
+        (connector.client_certificate()?, connector.client_certificate_file())
     else {
         return Ok(());
     };
     let info = facts_of(&certificate_and_key.certificate)?;
-    let remaining = info.not_after.saturating_sub(Duration::from_millis(app::now().0));
+    let remaining = info.not_after.saturating_sub(Duration::from_millis(clock::now_ms()));
     if is_replaced || remaining <= info.not_after.saturating_sub(info.not_before) / 3 {
-        let path = if write::check(path).is_ok() { path.to_owned() } else { replacement_of(path, state)? };
-        let until = when::seconds(renew_into(app, &certificate_and_key, &path).await?);
+        let path = if write::check(path).is_ok() {
+            path.to_owned()
+        } else {
+            replacement_of(path, state).map_err(unreadable(path))?
+        };
+        let until = clock::format_time(renew_into(connector, &certificate_and_key, &path).await?);
         tracing::info!("the client certificate was renewed and is valid until {until}");
     }
     Ok(())
 }
 
-/// Writes a new certificate for the same key to `path`, and returns when it expires.
+/// Writes a new certificate for the same key to `path`, and returns its expiry in milliseconds since the Unix epoch.
 pub async fn renew_into(
-    app: &App,
+    connector: &impl Connector,
     certificate_and_key: &ClientCertificate,
     path: &Path,
-) -> Result<Time, CommandError> {
+) -> Result<u64, AgentError> {
     let build_csr = || {
         let key = KeyPair::from_pem(certificate_and_key.key.expose_secret())?;
         CertificateParams::default().serialize_request(&key)?.pem()
     };
-    let request_pem = build_csr().map_err(|error: rcgen::Error| {
-        CommandError::failed(format!("failed to create a signing request with the client key: {error}"), "")
-    })?;
+    let request_pem = build_csr().map_err(|error| AgentError::SigningRequest { error })?;
     let request = RenewCertificateRequest { request_pem };
     // Check that the certificate can be saved before requesting it.
     write::check(path)?;
-    let response = app.client()?.renew_certificate(request).await?;
+    let response = connector.connect()?.renew_certificate(request).await?;
     let mode = fs::metadata(path).map_or(0o600, |metadata| metadata.permissions().mode() & 0o777);
     write::put(path, &response.certificate_pem, Access { mode, ..Access::default() })?;
-    Ok(Time(response.expires_ms))
+    Ok(response.expires_ms)
 }
 
 /// Reads the first certificate of a PEM text.
-pub fn facts_of(text: &str) -> Result<pem::CertificateInfo, CommandError> {
-    let read = || pem::facts(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?).ok();
-    read().ok_or_else(|| {
-        CommandError::usage("failed to parse the client certificate", "provide it in PEM format")
-    })
+pub fn facts_of(text: &str) -> Result<tls::CertificateInfo, AgentError> {
+    let read = || tls::facts(&CertificateDer::from_pem_slice(text.as_bytes()).ok()?).ok();
+    read().ok_or(AgentError::InvalidCertificate)
+}
+
+/// Returns the path for a renewed version of a certificate file. The name is a hash of the original's contents, so
+/// a file that an operator replaces takes precedence again.
+pub fn replacement_of(path: &Path, dir: &Path) -> io::Result<PathBuf> {
+    Ok(dir.join(format!("{}.pem", hex::encode(&Sha256::digest(fs::read(path)?)[..8]))))
+}
+
+fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> AgentError {
+    move |error| AgentError::Read { path: path.to_owned(), error }
 }

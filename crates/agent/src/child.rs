@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::process_group::{self, ProcessGroup};
-use crate::exit::CommandError;
+use crate::{AgentError, SupervisorError};
 
 /// Default of [`Program::kill_after`].
 const KILL_AFTER: Duration = Duration::from_secs(30);
@@ -43,14 +43,6 @@ const HANDED_ON: [Signal; 7] = [
 ];
 /// Signals after which the child is not restarted.
 const LAST: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
-
-#[derive(Debug, thiserror::Error)]
-pub enum SupervisorError {
-    #[error("failed to install signal handlers: {0}")]
-    Signals(io::Error),
-    #[error("failed to wait for the program: {0}")]
-    Wait(io::Error),
-}
 
 pub struct Program {
     /// The program and its arguments.
@@ -114,7 +106,7 @@ pub struct Supervisor<'a> {
 pub async fn supervise(
     program: &Program,
     mut requests: mpsc::Receiver<ChildRequest>,
-) -> Result<u8, CommandError> {
+) -> Result<u8, AgentError> {
     let mut supervisor = Supervisor::new(program)?;
     let exit = supervisor.run(&mut requests).await;
     supervisor.stop().await?;
@@ -145,7 +137,7 @@ impl<'a> Supervisor<'a> {
     pub async fn run(
         &mut self,
         requests: &mut mpsc::Receiver<ChildRequest>,
-    ) -> Result<ProgramExit, CommandError> {
+    ) -> Result<ProgramExit, AgentError> {
         let mut starting: Option<(Instant, oneshot::Sender<()>)> = None;
         loop {
             let started_at = starting.as_ref().map(|(at, _)| *at);
@@ -206,9 +198,9 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    fn start(&mut self, variables: &[(String, SecretString)]) -> Result<(), CommandError> {
+    fn start(&mut self, variables: &[(String, SecretString)]) -> Result<(), AgentError> {
         let [program, arguments @ ..] = self.program.words.as_slice() else {
-            return Err(CommandError::usage("no program was specified", "put it after `--`"));
+            return Err(AgentError::NoProgram);
         };
         let mut command = Command::new(program);
         // The child gets its values, but not the token that could read others.
@@ -219,9 +211,7 @@ impl<'a> Supervisor<'a> {
         if shared_group.is_none() {
             command.process_group(0);
         }
-        let child = command.spawn().map_err(|error| {
-            CommandError::usage(format!("failed to start `{}`: {error}", program.display()), "")
-        })?;
+        let child = command.spawn().map_err(|error| AgentError::Spawn { program: program.clone(), error })?;
         self.group = shared_group.or_else(|| pid_of(&child).map(ProcessGroup::Own));
         (self.child, self.has_started) = (Some(child), true);
         Ok(())

@@ -6,7 +6,7 @@ use client::{Client, Error, v1::GetSecretRequest};
 use tokio::time::timeout;
 
 use super::value::Value;
-use crate::exit::CommandError;
+use crate::AgentError;
 
 pub enum FetchResult {
     Value(Value),
@@ -16,21 +16,17 @@ pub enum FetchResult {
 }
 
 /// Rewrites token errors with a hint that only the client can give.
-pub fn explain(error: CommandError, consumer: Option<&str>) -> CommandError {
+pub fn explain(error: AgentError, consumer: Option<&str>) -> AgentError {
     // A consumer's token may only follow that consumer's feed.
-    if let (CommandError::Client(Error::PermissionDenied(refused)), Some(consumer)) = (&error, consumer)
+    if let (AgentError::Client(Error::PermissionDenied(refused)), Some(consumer)) = (&error, consumer)
         && refused.message.contains("feed.")
     {
-        let message = format!("the token does not belong to consumer `{consumer}`");
-        return CommandError::refused(message, "specify the consumer that the token was issued for");
+        return AgentError::WrongConsumer { consumer: consumer.to_owned() };
     }
-    if let CommandError::Client(Error::Refused(refused)) = &error
+    if let AgentError::Client(Error::Refused(refused)) = &error
         && refused.code == "invalid_request"
     {
-        return CommandError::usage(
-            "the token does not belong to a consumer",
-            "an admin can issue one with `revolve token issue NAME --role consumer --consumer NAME`",
-        );
+        return AgentError::NoConsumer;
     }
     error
 }

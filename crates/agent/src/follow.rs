@@ -14,7 +14,6 @@ use client::{
     Client, Error, ReceiptStage, SubscribeOptions, Subscriber, Update,
     v1::{Event, EventKind, Snapshot},
 };
-use model::time::Time;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::{acknowledge::Announcement, install::InstallOutcome};
@@ -23,7 +22,7 @@ use super::{
     pending::{PendingWork, RETRY_MAX, backoff, ranges},
     value_sink::ValueSink,
 };
-use crate::{app, exit::CommandError, output::when};
+use crate::{AgentError, clock};
 
 /// Events that arrive less than this far apart are handled as one batch.
 const QUIET: Duration = Duration::from_millis(100);
@@ -64,13 +63,13 @@ pub struct Follower<H> {
     /// A token without a consumer has to read all events.
     reads_all: bool,
     /// When the cluster last confirmed that the feed was complete, by its own clock.
-    confirmed: Time,
+    confirmed_ms: u64,
     heard_at: Instant,
     silence_told_at: Option<Instant>,
 }
 
 impl<H: ValueSink> Follower<H> {
-    pub fn new(sink: H, identity: Identity, cursor: u64, confirmed: Time) -> Self {
+    pub fn new(sink: H, identity: Identity, cursor: u64, confirmed_ms: u64) -> Self {
         let credentials = sink.credentials().into_iter().map(|name| (name, PendingWork::new())).collect();
         Self {
             holder: sink,
@@ -83,7 +82,7 @@ impl<H: ValueSink> Follower<H> {
             skipped: None,
             foreign: BTreeSet::new(),
             reads_all: false,
-            confirmed,
+            confirmed_ms,
             heard_at: Instant::now(),
             silence_told_at: None,
         }
@@ -93,8 +92,8 @@ impl<H: ValueSink> Follower<H> {
     /// replaced. Fails only if the cluster refuses a request before any application depends on this process.
     pub async fn run(
         &mut self,
-        connect: impl Fn() -> Result<Client, CommandError>,
-    ) -> Result<Infallible, CommandError> {
+        connect: impl Fn() -> Result<Client, AgentError>,
+    ) -> Result<Infallible, AgentError> {
         let mut failures = 0;
         loop {
             let started = Instant::now();
@@ -117,8 +116,8 @@ impl<H: ValueSink> Follower<H> {
 
     async fn follow(
         &mut self,
-        connect: &impl Fn() -> Result<Client, CommandError>,
-    ) -> Result<Infallible, CommandError> {
+        connect: &impl Fn() -> Result<Client, AgentError>,
+    ) -> Result<Infallible, AgentError> {
         let client = connect()?;
         let options = SubscribeOptions {
             after: self.place,
@@ -151,7 +150,7 @@ impl<H: ValueSink> Follower<H> {
             if has_update {
                 self.place = feed.progress().position();
                 buffered = self.settle_until_revoked(&client, &mut feed).await?;
-                self.holder.note_place(self.settled_up_to(), self.confirmed);
+                self.holder.note_place(self.settled_up_to(), self.confirmed_ms);
             }
         }
     }
@@ -175,7 +174,7 @@ impl<H: ValueSink> Follower<H> {
         &mut self,
         client: &Client,
         feed: &mut Subscriber,
-    ) -> Result<Vec<Update>, CommandError> {
+    ) -> Result<Vec<Update>, AgentError> {
         let installed_version =
             |name: &String| (name.clone(), self.holder.held(name).map_or(0, |value| value.version));
         let installed: BTreeMap<String, u32> = self.credentials.keys().map(installed_version).collect();
@@ -210,8 +209,8 @@ impl<H: ValueSink> Follower<H> {
         self.has_watched = true;
         match update {
             // A partitioned node keeps repeating the same timestamp, which does not count as a confirmation.
-            Update::CaughtUp { at_ms, .. } if at_ms > self.confirmed.0 => {
-                (self.confirmed, self.heard_at) = (Time(at_ms), Instant::now());
+            Update::CaughtUp { at_ms, .. } if at_ms > self.confirmed_ms => {
+                (self.confirmed_ms, self.heard_at) = (at_ms, Instant::now());
             }
             Update::CaughtUp { .. } => {}
             Update::Event(event) => self.observe_event(&event),
@@ -268,7 +267,7 @@ impl<H: ValueSink> Follower<H> {
     }
 
     /// Does the pending work and acknowledges it. Cancel safe.
-    async fn settle(&mut self, client: &Client) -> Result<(), CommandError> {
+    async fn settle(&mut self, client: &Client) -> Result<(), AgentError> {
         let runnable = self
             .credentials
             .iter()
@@ -308,7 +307,7 @@ impl<H: ValueSink> Follower<H> {
         name: &str,
         pending: &mut PendingWork,
         fetched: Option<FetchResult>,
-    ) -> Result<(), CommandError> {
+    ) -> Result<(), AgentError> {
         pending.is_new = false;
         let outcome = self.bring_up(client, name, pending, fetched).await?;
         pending.has_grace = false;
@@ -382,21 +381,20 @@ impl<H: ValueSink> Follower<H> {
             }
         } else if self.silence_told_at.is_none_or(|at| at.elapsed() >= SILENCE_TOLD_EVERY) {
             self.silence_told_at = Some(Instant::now());
-            let confirmed = match self.confirmed {
-                Time(0) => "it has never been reached".to_owned(),
-                at => format!("the values in use were last confirmed {}", when::distance(at, app::now())),
+            let confirmed = match self.confirmed_ms {
+                0 => "it has never been reached".to_owned(),
+                at => format!("the values in use were last confirmed {}", clock::format_age(at)),
             };
             tracing::warn!("the cluster is unreachable: {confirmed}");
         }
     }
 
     /// Adjusts the subscription if that can fix `error`. Returns whether to retry immediately.
-    fn has_adapted(&mut self, error: &CommandError) -> bool {
-        let refused = match error {
-            CommandError::Client(Error::Refused(refused)) => refused,
+    fn has_adapted(&mut self, error: &AgentError) -> bool {
+        let AgentError::Client(error) = error else { return false };
+        let Error::Refused(refused) = error else {
             // The first value has arrived, so the startup timeout no longer applies.
-            CommandError::Client(error) => return error.is_transient() && self.holder.is_serving(),
-            CommandError::Said { .. } | CommandError::Output(_) | CommandError::Other(_) => return false,
+            return error.is_transient() && self.holder.is_serving();
         };
         match refused.code.as_str() {
             "unknown_revision" if self.place > 0 => {

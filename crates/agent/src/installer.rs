@@ -2,20 +2,19 @@
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use model::time::Time;
 use secrecy::{ExposeSecret as _, SecretString};
 
 use super::{
-    config::{Credential, GRACE, PAGE, Target, Tell, UnitAction},
+    config::{Credential, GRACE, Target, Tell, UnitAction},
     notify::tell,
     program::{self, hook_env},
     render::{Format, render},
     state::{CredentialState, Folder, Print, State, Step},
     value::Value,
-    value_sink::{InstalledValue, SinkError, ValueSink},
+    value_sink::{InstalledValue, ValueSink},
     write,
 };
-use crate::{app, exit::CommandError, systemd};
+use crate::{AgentError, clock, error::SinkError};
 
 const TELL_WITHIN: Duration = Duration::from_secs(60);
 /// How often to save the last heartbeat when nothing else has changed.
@@ -31,11 +30,12 @@ pub struct FileInstaller {
     /// Credentials whose files were all missing at startup, such as after a reboot.
     vanished: BTreeSet<String>,
     is_ready: bool,
+    on_ready: fn(),
 }
 
 impl FileInstaller {
     /// Resumes from saved state and removes the files of credentials that are no longer configured.
-    pub fn new(credentials: Vec<Credential>, state_dir: Folder, mut state: State) -> Self {
+    pub fn new(credentials: Vec<Credential>, state_dir: Folder, mut state: State, on_ready: fn()) -> Self {
         let is_configured = |name: &String| credentials.iter().any(|credential| credential.name == *name);
         state.credentials.retain(|name, saved| {
             if !is_configured(name) {
@@ -59,31 +59,40 @@ impl FileInstaller {
         };
         let vanished =
             credentials.iter().filter(has_vanished).map(|credential| credential.name.clone()).collect();
-        Self { credentials, folder: state_dir, state, kept_ms: 0, changed, vanished, is_ready: false }
+        Self {
+            credentials,
+            folder: state_dir,
+            state,
+            kept_ms: 0,
+            changed,
+            vanished,
+            is_ready: false,
+            on_ready,
+        }
     }
 
-    /// Notifies systemd once every file exists. Hooks and checks come later, because they may need the application,
-    /// which systemd starts only after this notification.
+    /// Calls `on_ready` once every file exists. Hooks and checks come later, because they may need the application,
+    /// which systemd starts only after the agent is ready.
     pub fn report_readiness(&mut self) {
         let is_written = |credential: &Credential| {
             !self.is_missing(&credential.name) && credential.files.iter().all(|file| file.path.exists())
         };
         if !self.is_ready && self.credentials.iter().all(is_written) {
             self.is_ready = true;
-            systemd::ready("the files are written");
+            (self.on_ready)();
         }
     }
 
     /// Returns the feed cursor, and when the cluster last confirmed it.
-    pub fn place(&self) -> (u64, Time) {
+    pub fn place(&self) -> (u64, u64) {
         let is_known = |credential: &Credential| self.state.credentials.contains_key(&credential.name);
         // Earlier events of a newly configured credential still need acknowledging.
         let cursor = if self.credentials.iter().all(is_known) { self.state.place } else { 0 };
-        (cursor, Time(self.state.confirmed_ms))
+        (cursor, self.state.confirmed_ms)
     }
 
     fn keep(&mut self) -> Result<(), SinkError> {
-        self.kept_ms = app::now().0;
+        self.kept_ms = clock::now_ms();
         self.folder.keep(&self.state).map_err(SinkError::SaveState)
     }
 
@@ -122,7 +131,7 @@ impl FileInstaller {
                 (state.version, state.is_first) =
                     (version, saved.version.is_none() || saved.is_first && saved.step == Step::Tell);
                 if must_notify {
-                    (state.step, state.since_ms) = (Step::Tell, app::now().0);
+                    (state.step, state.since_ms) = (Step::Tell, clock::now_ms());
                 }
                 state.files = fingerprints;
             })?;
@@ -163,7 +172,7 @@ impl FileInstaller {
             // No grace period is needed for the first value, or when a check proves the switch.
             let has_grace = !is_first && !version.is_empty() && credential.check.is_empty();
             let grace_ms = u64::try_from(credential.grace.unwrap_or(GRACE).as_millis()).unwrap_or(u64::MAX);
-            let grace_end_ms = if has_grace { app::now().0.saturating_add(grace_ms) } else { 0 };
+            let grace_end_ms = if has_grace { clock::now_ms().saturating_add(grace_ms) } else { 0 };
             self.note(name, |saved| (saved.step, saved.moved_ms) = (Step::Check, grace_end_ms))?;
         }
         Ok(())
@@ -200,7 +209,7 @@ impl FileInstaller {
             }
             self.note(name, |saved| {
                 *saved = CredentialState {
-                    since_ms: app::now().0,
+                    since_ms: clock::now_ms(),
                     step: Step::Tell,
                     ..CredentialState::default()
                 };
@@ -237,7 +246,7 @@ impl ValueSink for FileInstaller {
         self.credentials.iter().any(|credential| !self.is_missing(&credential.name))
     }
 
-    async fn stage(&mut self, values: &[&Value]) -> Result<(), CommandError> {
+    async fn stage(&mut self, values: &[&Value]) -> Result<(), AgentError> {
         if !self.is_serving() {
             for value in values {
                 check_templates(&self.credential(&value.credential)?, value)?;
@@ -279,23 +288,23 @@ impl ValueSink for FileInstaller {
             .credential(credential)
             .map_or(Duration::ZERO, |credential| credential.grace.unwrap_or(GRACE));
         // The clock may have been set back.
-        Duration::from_millis(until.saturating_sub(app::now().0)).min(max)
+        Duration::from_millis(until.saturating_sub(clock::now_ms())).min(max)
     }
 
-    fn note_place(&mut self, cursor: u64, confirmed: Time) {
-        let is_due = app::now().0.saturating_sub(self.kept_ms) > KEEP_EVERY_MS;
-        let must_save = cursor != self.state.place || (is_due && confirmed.0 != self.state.confirmed_ms);
-        (self.state.place, self.state.confirmed_ms) = (cursor, confirmed.0);
+    fn note_place(&mut self, cursor: u64, confirmed_ms: u64) {
+        let is_due = clock::now_ms().saturating_sub(self.kept_ms) > KEEP_EVERY_MS;
+        let must_save = cursor != self.state.place || (is_due && confirmed_ms != self.state.confirmed_ms);
+        (self.state.place, self.state.confirmed_ms) = (cursor, confirmed_ms);
         if must_save && let Err(error) = self.keep() {
             tracing::error!("{error}");
         }
     }
 }
 
-fn check_templates(credential: &Credential, value: &Value) -> Result<(), CommandError> {
+fn check_templates(credential: &Credential, value: &Value) -> Result<(), AgentError> {
     for file in credential.files.iter().filter(|file| file.format == Format::Template) {
         render(file.format, &file.template, value)
-            .map_err(|error| CommandError::usage(format!("`{}`: {error}", file.path.display()), PAGE))?;
+            .map_err(|error| AgentError::Template { path: file.path.clone(), error })?;
     }
     Ok(())
 }
@@ -345,7 +354,7 @@ mod tests {
     /// Starts an installer from the state that a previous one saved.
     fn start(dir: &Path, credential: Credential) -> FileInstaller {
         let (state_dir, state) = Folder::open(&dir.join("state")).unwrap();
-        FileInstaller::new(vec![credential], state_dir, state)
+        FileInstaller::new(vec![credential], state_dir, state, || {})
     }
 
     #[tokio::test]
@@ -360,7 +369,7 @@ mod tests {
         let message = installer.take(&value("s3cret-word")).await.unwrap_err().to_string();
         assert!(message.ends_with("exit status: 1: the pool is …"), "{message}");
         assert!(!installer.held("orders-db").unwrap().is_in_use);
-        installer.note_place(7, Time(1));
+        installer.note_place(7, 1);
         drop(installer);
 
         let working = || credential(dir, &env, "echo $REVOLVE_VERSION >>notified");

@@ -5,48 +5,46 @@ use std::{
     time::Duration,
 };
 
-use api::{
-    document::Span,
+use client::{
+    Error,
     v1::{EndJobRequest, GetSecretRequest, RenewJobRequest, StartJobRequest},
 };
-use client::Error;
 use futures::future::select_all;
-use model::{
-    caps,
-    name::{JobName, NameError},
-    refusal::Code,
-};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::value::Value;
-use crate::{app::App, exit::CommandError};
+use crate::{AgentError, Connector};
 
-const TTL: Span = Span(60_000);
+const TTL: Duration = Duration::from_secs(60);
 /// Maximum heartbeat interval, which bounds how long a revocation goes unnoticed.
 const BEAT_MAX: Duration = Duration::from_secs(20);
 const AGAIN: Duration = Duration::from_millis(500);
 /// How long a start waits for the cluster, or for a rotation that is changing the login.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// A dot and six hex digits distinguish runs with the same name.
-const SUFFIX_BYTES: usize = 7;
+pub const SUFFIX_BYTES: usize = 7;
+
+const NO_SECRET: &str = "no_secret";
+const UNKNOWN_JOB: &str = "unknown_job";
+const ROTATION_IN_FLIGHT: &str = "rotation_in_flight";
 
 /// One run of a program: a job for each of its credentials.
-pub(super) struct Run<'a> {
-    app: &'a App,
+pub(super) struct Run<'a, C> {
+    connector: &'a C,
     name: String,
-    ttl: Span,
+    ttl: Duration,
     started: Vec<StartJobRequest>,
 }
 
-impl<'a> Run<'a> {
-    pub(super) fn new(app: &'a App, name: &str, ttl: Option<Span>) -> Self {
+impl<'a, C: Connector> Run<'a, C> {
+    pub(super) fn new(connector: &'a C, name: &str, ttl: Option<Duration>) -> Self {
         let suffix = RandomState::new().hash_one(std::process::id()) & 0xff_ffff;
-        Self { app, name: format!("{name}.{suffix:06x}"), ttl: ttl.unwrap_or(TTL), started: Vec::new() }
+        Self { connector, name: format!("{name}.{suffix:06x}"), ttl: ttl.unwrap_or(TTL), started: Vec::new() }
     }
 
     /// Fetches the current values, and starts jobs that keep exactly these versions valid.
-    pub(super) async fn start(&mut self, credentials: &[String]) -> Result<Vec<Value>, CommandError> {
-        let client = self.app.client()?;
+    pub(super) async fn start(&mut self, credentials: &[String]) -> Result<Vec<Value>, AgentError> {
+        let client = self.connector.connect()?;
         let mut values = Vec::new();
         for credential in credentials {
             let get_secret = GetSecretRequest { credential: credential.clone() };
@@ -56,14 +54,12 @@ impl<'a> Run<'a> {
                     credential: credential.clone(),
                     name: self.name.clone(),
                     version: secret.version,
-                    ttl_ms: self.ttl.0,
+                    ttl_ms: u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX),
                 };
                 match client.start_job(request.clone()).await {
                     Ok(_) => Ok((request, secret)),
                     // A rotation happened between the two calls.
-                    Err(error) if is(&error, Code::NoSecret) => {
-                        Err(Error::Unknown { message: error.to_string() })
-                    }
+                    Err(error) if is(&error, NO_SECRET) => Err(Error::Unknown { message: error.to_string() }),
                     Err(error) => Err(error),
                 }
             })
@@ -75,12 +71,12 @@ impl<'a> Run<'a> {
     }
 
     /// Sends heartbeats until a value is revoked, and returns that as the error.
-    pub(super) async fn until_revoked(&self) -> CommandError {
+    pub(super) async fn until_revoked(&self) -> AgentError {
         select_all(self.started.iter().map(|job| Box::pin(self.keep_alive(job)))).await.0
     }
 
-    async fn keep_alive(&self, job: &StartJobRequest) -> CommandError {
-        let interval = (Duration::from_millis(self.ttl.0) / 3).min(BEAT_MAX);
+    async fn keep_alive(&self, job: &StartJobRequest) -> AgentError {
+        let interval = (self.ttl / 3).min(BEAT_MAX);
         let (mut wait, mut has_warned) = (interval, false);
         loop {
             sleep(wait).await;
@@ -90,12 +86,8 @@ impl<'a> Run<'a> {
                     continue;
                 }
                 Ok(Ok(false)) => return std::future::pending().await,
-                Ok(Err(CommandError::Client(error))) if is(&error, Code::NoSecret) => {
-                    let message = format!("the program was stopped: {error}");
-                    return CommandError::refused(
-                        message,
-                        "see `revolve revocation list`, then run it again",
-                    );
+                Ok(Err(AgentError::Client(error))) if is(&error, NO_SECRET) => {
+                    return AgentError::JobRevoked { error };
                 }
                 Ok(Err(error)) => error,
                 Err(_) => Error::Unknown { message: format!("no response within {BEAT_MAX:?}") }.into(),
@@ -104,7 +96,7 @@ impl<'a> Run<'a> {
                 tracing::warn!(job = job.name, error = problem.chain(), "failed to renew the job; retrying");
             }
             // Retry refusals slowly, because each one writes an audit record.
-            wait = if matches!(&problem, CommandError::Client(error) if error.is_transient()) {
+            wait = if matches!(&problem, AgentError::Client(error) if error.is_transient()) {
                 AGAIN
             } else {
                 interval
@@ -113,13 +105,13 @@ impl<'a> Run<'a> {
     }
 
     /// Returns whether the job still holds its login. Restarts the job if the cluster no longer knows it.
-    async fn renew(&self, job: &StartJobRequest) -> Result<bool, CommandError> {
-        let client = self.app.client()?;
+    async fn renew(&self, job: &StartJobRequest) -> Result<bool, AgentError> {
+        let client = self.connector.connect()?;
         let request = RenewJobRequest { credential: job.credential.clone(), name: job.name.clone() };
         match client.renew_job(request).await {
             Ok(_) => Ok(true),
-            Err(error) if is(&error, Code::UnknownJob) => match client.start_job(job.clone()).await {
-                Err(error) if is(&error, Code::NoSecret) => {
+            Err(error) if is(&error, UNKNOWN_JOB) => match client.start_job(job.clone()).await {
+                Err(error) if is(&error, NO_SECRET) => {
                     tracing::warn!(job = job.name, %error, "the login may no longer be valid; the program keeps running");
                     Ok(false)
                 }
@@ -129,20 +121,18 @@ impl<'a> Run<'a> {
         }
     }
 
-    pub(super) async fn end(self) {
+    pub(super) async fn end(self, warn: fn(&str)) {
         for StartJobRequest { credential, name, .. } in self.started {
             let request = EndJobRequest { credential, name, reason: String::new() };
             let ending = async {
-                match self.app.client()?.end_job(request).await {
-                    Err(error) if !is(&error, Code::UnknownJob) => Err(CommandError::from(error)),
+                match self.connector.connect()?.end_job(request).await {
+                    Err(error) if !is(&error, UNKNOWN_JOB) => Err(AgentError::from(error)),
                     Ok(_) | Err(_) => Ok(()),
                 }
             };
             if let Err(error) = ending.await {
                 let (name, cause) = (&self.name, error.chain());
-                self.app
-                    .output
-                    .note(&format!("failed to end job `{name}`, which will expire automatically: {cause}"));
+                warn(&format!("failed to end job `{name}`, which will expire automatically: {cause}"));
             }
         }
     }
@@ -154,8 +144,7 @@ pub async fn patiently<T>(mut start: impl AsyncFnMut() -> Result<T, Error>) -> R
     loop {
         match start().await {
             Err(error)
-                if (error.is_transient() || is(&error, Code::RotationInFlight))
-                    && Instant::now() < deadline =>
+                if (error.is_transient() || is(&error, ROTATION_IN_FLIGHT)) && Instant::now() < deadline =>
             {
                 sleep(AGAIN).await;
             }
@@ -164,21 +153,6 @@ pub async fn patiently<T>(mut start: impl AsyncFnMut() -> Result<T, Error>) -> R
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum JobNameError {
-    #[error(transparent)]
-    Invalid(#[from] NameError),
-    #[error("use at most {max} characters")]
-    TooLong { max: usize },
-}
-
-/// Validates a job name, which must leave room for the suffix.
-pub(super) fn name(text: &str) -> Result<String, JobNameError> {
-    text.parse::<JobName>()?;
-    let max = caps::NAME_BYTES - SUFFIX_BYTES;
-    if text.len() > max { Err(JobNameError::TooLong { max }) } else { Ok(text.to_owned()) }
-}
-
-fn is(error: &Error, code: Code) -> bool {
-    error.refused().is_some_and(|refused| refused.code == code.as_str())
+fn is(error: &Error, code: &str) -> bool {
+    error.refused().is_some_and(|refused| refused.code == code)
 }

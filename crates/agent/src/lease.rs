@@ -1,52 +1,49 @@
 //! `revolve exec --task`: runs a program with leased logins that are revoked when it exits.
 
-use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use client::v1::{
-    EndLeasesRequest, EnterStepRequest, GetSecretResponse, IssueLeaseResponse, RenewLeaseRequest,
+use client::{
+    Client,
+    v1::{
+        EndLeasesRequest, EnterStepRequest, GetSecretResponse, IssueLeaseRequest, IssueLeaseResponse,
+        RenewLeaseRequest,
+    },
 };
 use futures::future::join_all;
 use secrecy::SecretString;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{
+use crate::{
+    AgentError,
     child::{Order, Program, supervise},
+    clock,
     mapping::EnvMapping,
-    proof::Door,
     value::{FieldError, Value, variable},
 };
-use crate::{app, command::lease::LeaseOptions, exit::CommandError};
 
-/// Explains why a step may issue no login.
-pub const GATED: &str = "the logins of templates with `gates` are used through the gate";
 const PREFIX: &str = "lease";
 /// Minimum time between renewal attempts.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Runs the program with one lease, or with all leases of a step. Renews them while it runs, and ends them afterwards.
+/// The logins that the program gets.
+pub enum Logins {
+    One(IssueLeaseRequest),
+    /// All logins of a step.
+    Step(EnterStepRequest),
+}
+
+/// Runs the program with the logins and returns its exit code. Renews their leases while it runs, and ends them
+/// afterwards. `warn` receives a message for each lease that could not be ended.
 pub async fn run(
-    clients: &Door<'_>,
-    task: String,
-    login: Option<(String, String)>,
-    options: LeaseOptions,
+    connect: impl AsyncFn() -> Result<Client, AgentError>,
+    logins: Logins,
     mappings: &[EnvMapping],
     program: &Program,
-) -> Result<ExitCode, CommandError> {
-    let ttl_ms = options.ttl.unwrap_or_default().0;
-    let issued = match login {
-        Some((target, role)) => {
-            vec![clients.client().await?.issue_lease(options.request(target, role, task)).await?]
-        }
-        None if ttl_ms > 0 => {
-            return Err(CommandError::usage(
-                "`--ttl` needs `--lease`",
-                "the templates determine the lifetime of a step's logins",
-            ));
-        }
-        None => {
-            let request = EnterStepRequest { task, step: options.step.unwrap_or_default() };
-            clients.client().await?.enter_step(request).await?.logins
-        }
+    warn: fn(&str),
+) -> Result<u8, AgentError> {
+    let (ttl_ms, issued) = match logins {
+        Logins::One(request) => (request.ttl_ms, vec![connect().await?.issue_lease(request).await?]),
+        Logins::Step(request) => (0, connect().await?.enter_step(request).await?.logins),
     };
     let result = match environment(&issued, mappings) {
         Ok(variables) => {
@@ -55,37 +52,39 @@ pub async fn run(
             // The channel has capacity for one request, so this does not block.
             drop(sender.send((Order::Start(variables), done)).await);
             let renewals =
-                join_all(issued.iter().map(|lease| renew(clients, &lease.id, ttl_ms, lease.expires_ms)));
+                join_all(issued.iter().map(|lease| renew(&connect, &lease.id, ttl_ms, lease.expires_ms)));
             tokio::select! {
-                code = supervise(program, requests) => code.map(ExitCode::from),
-                (_, never) = futures::future::join(renewals, clients.keep()) => match never {},
+                code = supervise(program, requests) => code,
+                (_, never) = futures::future::join(renewals, std::future::pending::<Infallible>()) => match never {},
             }
         }
         Err(error) => Err(error),
     };
-    join_all(issued.iter().map(|lease| end(clients, &lease.id))).await;
+    join_all(issued.iter().map(|lease| end(&connect, &lease.id, warn))).await;
     result
 }
 
-async fn end(clients: &Door<'_>, id: &str) {
+async fn end(connect: &impl AsyncFn() -> Result<Client, AgentError>, id: &str, warn: fn(&str)) {
     let reason = "the program has ended".to_owned();
     let request = EndLeasesRequest { id: id.to_owned(), reason, ..Default::default() };
-    let ending = async { Ok::<_, CommandError>(clients.client().await?.end_leases(request).await?) };
+    let ending = async { Ok::<_, AgentError>(connect().await?.end_leases(request).await?) };
     if let Err(error) = ending.await {
-        clients
-            .app
-            .output
-            .note(&format!("failed to end {id}, which will expire automatically: {}", error.chain()));
+        warn(&format!("failed to end {id}, which will expire automatically: {}", error.chain()));
     }
 }
 
 /// Renews the lease in the last third of its lifetime, for as long as the cluster allows.
-async fn renew(clients: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) {
-    while app::now().0 < expires {
-        let remaining = Duration::from_millis(expires.saturating_sub(app::now().0));
+async fn renew(
+    connect: &impl AsyncFn() -> Result<Client, AgentError>,
+    id: &str,
+    ttl_ms: u64,
+    mut expires: u64,
+) {
+    while clock::now_ms() < expires {
+        let remaining = Duration::from_millis(expires.saturating_sub(clock::now_ms()));
         tokio::time::sleep((remaining * 2 / 3).max(AGAIN)).await;
         let request = RenewLeaseRequest { id: id.to_owned(), ttl_ms };
-        let renewing = async { Ok::<_, CommandError>(clients.client().await?.renew_lease(request).await?) };
+        let renewing = async { Ok::<_, AgentError>(connect().await?.renew_lease(request).await?) };
         match renewing.await {
             Ok(renewed) => expires = renewed.expires_ms,
             Err(error) => tracing::warn!(lease = id, error = error.chain(), "failed to renew the lease"),
@@ -99,7 +98,7 @@ async fn renew(clients: &Door<'_>, id: &str, ttl_ms: u64, mut expires: u64) {
 fn environment(
     issued: &[IssueLeaseResponse],
     mappings: &[EnvMapping],
-) -> Result<Vec<(String, SecretString)>, CommandError> {
+) -> Result<Vec<(String, SecretString)>, AgentError> {
     let mut variables: Vec<(String, SecretString)> = Vec::new();
     let mut fields = BTreeMap::new();
     for login in issued {
@@ -119,18 +118,16 @@ fn environment(
             fields.insert(name, text.to_owned());
         }
     }
-    let hint = if issued.is_empty() {
-        format!("omit `--env`: {GATED}")
-    } else {
-        format!("it has {}", fields.keys().cloned().collect::<Vec<_>>().join(", "))
-    };
     let lookup = |name: &str| match fields.get(name) {
         Some(text) => Ok(text.clone()),
         None if issued.is_empty() => Err(FieldError::NoLogin { field: name.to_owned() }),
         None => Err(FieldError::NotInLease { field: name.to_owned() }),
     };
     for mapping in mappings {
-        let text = mapping.resolve(lookup).map_err(|error| CommandError::usage(error.to_string(), &hint))?;
+        let text = mapping.resolve(lookup).map_err(|error| AgentError::LeaseMapping {
+            error: Box::new(error),
+            available: fields.keys().cloned().collect(),
+        })?;
         variables.push((mapping.variable.clone(), text));
     }
     Ok(variables)
@@ -157,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn a_step_without_logins_has_no_fields_and_points_to_the_gate() {
+    fn a_step_without_logins_has_no_fields() {
         assert!(environment(&[], &[]).unwrap().is_empty());
         let failure = environment(&[], &["X=password".parse().unwrap()]).unwrap_err();
-        let CommandError::Said { message, next, .. } = failure else { panic!("{failure}") };
-        assert!(message.starts_with("no login was issued") && next.ends_with(GATED), "{message}; {next}");
+        assert!(failure.to_string().starts_with("no login was issued"), "{failure}");
+        assert!(matches!(failure, AgentError::LeaseMapping { available, .. } if available.is_empty()));
     }
 }

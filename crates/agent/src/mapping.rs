@@ -2,8 +2,8 @@
 
 use std::{convert::Infallible, str::FromStr};
 
-use model::placeholder::{self, PlaceholderError};
 use secrecy::SecretString;
+use text::placeholder::{self, PlaceholderError};
 
 use super::value::FieldError;
 

@@ -32,6 +32,8 @@ pub enum NotifyError {
     InvalidPidFile { path: PathBuf },
     #[error("failed to list processes: {0}")]
     ListProcesses(io::Error),
+    #[error("a process can be found by name only on Linux; use a pid file")]
+    NoProcessList,
 }
 
 /// Set `may_be_absent` when the files have only just appeared, so the application may not be running yet. A failure
@@ -67,6 +69,7 @@ pub async fn tell(
 fn send(recipient: &Receiver, signal: Signal) -> Result<(), NotifyError> {
     let pids = match recipient {
         Receiver::PidFile(path) => vec![read_pid(path)?],
+        Receiver::Process(_) if cfg!(not(target_os = "linux")) => return Err(NotifyError::NoProcessList),
         Receiver::Process(name) => {
             let pids = find(Path::new("/proc"), name).map_err(NotifyError::ListProcesses)?;
             if pids.is_empty() {
@@ -80,8 +83,7 @@ fn send(recipient: &Receiver, signal: Signal) -> Result<(), NotifyError> {
 }
 
 fn read_pid(path: &Path) -> Result<Pid, NotifyError> {
-    let text = server::text::read(path)
-        .map_err(|error| NotifyError::ReadPidFile { path: path.to_owned(), error })?;
+    let text = text::read(path).map_err(|error| NotifyError::ReadPidFile { path: path.to_owned(), error })?;
     let number = text.split_whitespace().next().and_then(|word| word.parse::<i32>().ok());
     // Zero and negative ids would signal whole process groups.
     let number = number.filter(|number| *number > 0);

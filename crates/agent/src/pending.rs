@@ -101,7 +101,7 @@ impl PendingWork {
 }
 
 pub fn backoff(failures: u32) -> Duration {
-    workers::retry::doubled(RETRY_MIN, RETRY_MAX, failures.saturating_sub(1))
+    RETRY_MIN.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(RETRY_MAX)
 }
 
 /// Merges consecutive revisions into inclusive ranges.

@@ -103,7 +103,8 @@ fn descendants(unrelated: &[Pid]) -> Vec<Pid> {
     found
 }
 
-/// Lists the processes in `/proc`, skipping those that exit during the scan.
+/// Lists the processes in `/proc`, skipping those that exit during the scan. Systems other than Linux have no such
+/// list, so there a program that shares our group is signalled without its descendants.
 fn processes() -> Vec<Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| read_process(entry.file_name().to_str()?.parse().ok()?)).collect()

@@ -52,6 +52,13 @@ impl HookError {
             *output = value.hide_in(output);
         }
     }
+
+    fn without_output(mut self) -> Self {
+        if let Self::Failed { output, .. } | Self::TimedOut { output, .. } = &mut self {
+            output.clear();
+        }
+        self
+    }
 }
 
 fn output_suffix(output: &str) -> String {
@@ -112,7 +119,8 @@ pub async fn check(argv: &[String], hook_env: &[(&str, String)], limit: Duration
         match run(argv, hook_env, deadline.saturating_duration_since(Instant::now())).await {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() + CHECK_AGAIN_AFTER >= deadline => return Err(error),
-            Err(error) => tracing::debug!("the check failed: {error}"),
+            // The output may contain secrets, which only the caller can redact.
+            Err(error) => tracing::debug!("the check failed: {}", error.without_output()),
         }
         sleep(CHECK_AGAIN_AFTER).await;
     }
@@ -183,6 +191,24 @@ mod tests {
         assert_eq!(result.unwrap_err(), "`sh` failed with exit status: 3: version 3 is refused");
         let missing = run(&["/nonexistent".into()], &[], minute).await.unwrap_err().to_string();
         assert!(missing.starts_with("failed to start `/nonexistent`"), "{missing}");
+    }
+
+    #[tokio::test]
+    async fn a_retried_check_does_not_log_its_output() {
+        let dir = tempfile::tempdir().unwrap();
+        let log_path = dir.path().join("log");
+        let log = Arc::new(std::fs::File::create(&log_path).unwrap());
+        let subscriber =
+            tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).with_writer(log).finish();
+        let _guard = tracing::subscriber::set_default(subscriber);
+        let fails_once = format!(
+            "cd {}; test -e tried && exit; touch tried; echo s3cret-word; exit 1",
+            dir.path().display()
+        );
+        check(&["sh", "-c", &fails_once].map(str::to_owned), &[], Duration::from_secs(60)).await.unwrap();
+        let log = std::fs::read_to_string(log_path).unwrap();
+        assert!(log.contains("the check failed: `sh` failed with exit status: 1"), "{log}");
+        assert!(!log.contains("s3cret-word"), "{log}");
     }
 
     #[tokio::test]

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use model::placeholder::{self, PlaceholderError};
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
+use text::placeholder::{self, PlaceholderError};
 
 use super::value::{FieldError, Value, variable};
 
@@ -204,7 +204,6 @@ fn refuse(format: &'static str, name: &str, text: &str, forbidden: &[char]) -> R
 mod tests {
     use std::process::Command;
 
-    use model::resource::target::Alphabet;
     use secrecy::ExposeSecret as _;
 
     use super::{super::value::tests::value, *};
@@ -241,13 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_passwords_need_no_quoting() {
-        for alphabet in [Alphabet::Alphanumeric, Alphabet::UrlSafe, Alphabet::Symbols] {
-            let password = alphabet.characters();
-            let [quoted, unquoted] =
-                [Format::Env, Format::EnvUnquoted].map(|format| text(format, "", password));
-            assert_eq!(quoted, unquoted, "{alphabet:?}");
-        }
+    fn env_unquoted_writes_any_single_line_as_it_is() {
         assert!(text(Format::EnvUnquoted, "", "a b'$c#").contains("ORDERS_DB_PASSWORD=a b'$c#\n"));
         assert_eq!(
             error_text(Format::EnvUnquoted, "", "a\nb"),

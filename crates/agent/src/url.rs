@@ -1,6 +1,6 @@
 //! Builds the connection URLs that most frameworks expect, from the fields of a login.
 
-use model::placeholder::quoted_for_url;
+use text::placeholder::quoted_for_url;
 
 /// The default port for AMQP over TLS.
 const AMQPS_PORT: &str = "5671";

@@ -1,8 +1,8 @@
 //! One version of a credential as an application sees it: a set of named fields.
 
 use client::v1::GetSecretResponse;
-use model::placeholder::quoted_for_url;
 use secrecy::{ExposeSecret as _, SecretString};
+use text::placeholder::quoted_for_url;
 
 use super::url::connection_urls;
 

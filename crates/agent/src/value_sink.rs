@@ -3,44 +3,7 @@
 
 use std::time::Duration;
 
-use model::time::Time;
-
-use super::{
-    mapping::MappingError, notify::NotifyError, program::HookError, render::RenderError,
-    state::AgentStateError, value::Value, write::SecretFileError,
-};
-use crate::exit::CommandError;
-
-/// Why a value could not be installed or withdrawn.
-#[derive(Debug, thiserror::Error)]
-pub enum SinkError {
-    #[error("`{credential}` is not configured")]
-    NotConfigured { credential: String },
-    #[error(transparent)]
-    Render(#[from] RenderError),
-    #[error(transparent)]
-    Mapping(#[from] MappingError),
-    #[error(transparent)]
-    File(#[from] SecretFileError),
-    #[error("cannot save the state: {0}")]
-    SaveState(AgentStateError),
-    #[error(transparent)]
-    Notify(#[from] NotifyError),
-    #[error(transparent)]
-    Check(HookError),
-    #[error("the program has exited")]
-    ProgramExited,
-}
-
-impl SinkError {
-    /// Redacts the secrets of `value` in the output of a failed hook or check.
-    pub fn redact(mut self, value: &Value) -> Self {
-        if let Self::Check(error) | Self::Notify(NotifyError::Hook(error)) = &mut self {
-            error.redact(value);
-        }
-        self
-    }
-}
+use crate::{AgentError, error::SinkError, value::Value};
 
 pub trait ValueSink {
     fn credentials(&self) -> Vec<String>;
@@ -56,7 +19,7 @@ pub trait ValueSink {
 
     /// Stores the values that were missing before any of them is installed, because an application can start only when
     /// it has all of them. Fails only if the configuration does not match the values.
-    async fn stage(&mut self, values: &[&Value]) -> Result<(), CommandError>;
+    async fn stage(&mut self, values: &[&Value]) -> Result<(), AgentError>;
 
     /// Installs a value. A retry resumes at the failed step. The error goes into the acknowledgement.
     async fn take(&mut self, value: &Value) -> Result<(), SinkError>;
@@ -71,7 +34,7 @@ pub trait ValueSink {
     fn grace(&self, credential: &str) -> Duration;
 
     /// Records that every event up to `cursor` is acknowledged, and when the cluster last confirmed the values in use.
-    fn note_place(&mut self, cursor: u64, confirmed: Time);
+    fn note_place(&mut self, cursor: u64, confirmed_ms: u64);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

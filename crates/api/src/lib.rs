@@ -40,7 +40,9 @@ mod redacted;
 #[cfg(feature = "documents")]
 pub use field_error::{FieldError, check_no_token, parse};
 #[cfg(feature = "documents")]
-pub use model::{placeholder, token_text::contains_token};
+pub use model::token_text::contains_token;
+#[cfg(feature = "documents")]
+pub use text::placeholder;
 
 #[cfg(feature = "documents")]
 use model::time::Time;

@@ -1,11 +1,13 @@
 //! The context passed to every command: settings, output, and a client on demand.
 
 use std::{
+    path::Path,
     sync::{Mutex, PoisonError},
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use client::{Client, Options};
+use agent::{AgentError, Connector};
+use client::{Client, ClientCertificate, Options};
 use model::time::Time;
 
 use crate::{exit::CommandError, output::Output, settings::Settings};
@@ -34,6 +36,32 @@ impl App {
             insecure_plaintext: settings.insecure_plaintext,
             ..Options::new(addresses.iter().cloned())
         })
+    }
+}
+
+impl Connector for App {
+    fn connect(&self) -> Result<Client, AgentError> {
+        Ok(self.client()?)
+    }
+
+    fn addresses(&self) -> &[String] {
+        &self.settings.addresses
+    }
+
+    fn ca(&self) -> Result<Option<String>, AgentError> {
+        Ok(self.settings.ca()?)
+    }
+
+    fn ca_file(&self) -> Option<&Path> {
+        self.settings.ca_file()
+    }
+
+    fn client_certificate(&self) -> Result<Option<ClientCertificate>, AgentError> {
+        Ok(self.settings.client_certificate()?)
+    }
+
+    fn client_certificate_file(&self) -> Option<&Path> {
+        self.settings.client_certificate_file()
     }
 }
 

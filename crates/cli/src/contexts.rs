@@ -10,7 +10,7 @@ use std::{
 use secrecy::{ExposeSecret as _, SecretString};
 use server::text;
 
-use crate::{exit::CommandError, settings::variable};
+use crate::{environment::variable, exit::CommandError};
 
 /// Returns the user's configuration directory.
 pub fn folder() -> Option<PathBuf> {

@@ -2,6 +2,7 @@
 
 use std::{io, process::ExitCode};
 
+use agent::{AgentError, write::SecretFileError};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use client::{CertificateProblem, OptionsError};
 use model::refusal::Code;
@@ -11,6 +12,11 @@ use server::{
 };
 
 use crate::output;
+
+/// The next step after a mistake in the settings of `revolve agent` or `revolve exec`.
+pub const APPLICATIONS_PAGE: &str = "see `revolve help applications`";
+/// Explains why a step may issue no login.
+pub const GATED: &str = "the logins of templates with `gates` are used through the gate";
 
 /// The exit codes; docs/reference/cli.md lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +185,64 @@ impl CommandError {
     }
 }
 
+impl From<AgentError> for CommandError {
+    fn from(error: AgentError) -> Self {
+        use AgentError as E;
+        let message = error.to_string();
+        match error {
+            E::Client(error) => Self::Client(error),
+            E::Connector(error) => match error.downcast::<Self>() {
+                Ok(error) => *error,
+                Err(error) => Self::Other(anyhow::anyhow!(error)),
+            },
+            E::WrongConsumer { .. } => {
+                Self::refused(message, "specify the consumer that the token was issued for")
+            }
+            E::NoConsumer => Self::usage(
+                message,
+                "an admin can issue one with `revolve token issue NAME --role consumer --consumer NAME`",
+            ),
+            E::HostName => Self::usage(message, "set `instance`"),
+            E::NoProgram => Self::usage(message, "put it after `--`"),
+            E::Spawn { .. } => Self::usage(message, ""),
+            E::Template { .. } | E::Mapping(_) => Self::usage(message, APPLICATIONS_PAGE),
+            E::LeaseMapping { available, .. } if available.is_empty() => {
+                Self::usage(message, format!("omit `--env`: {GATED}"))
+            }
+            E::LeaseMapping { available, .. } => {
+                Self::usage(message, format!("it has {}", available.join(", ")))
+            }
+            E::JobRevoked { .. } => {
+                Self::refused(message, "see `revolve revocation list`, then run it again")
+            }
+            E::InvalidCertificate => Self::usage(message, "provide it in PEM format"),
+            E::SigningRequest { .. }
+            | E::Read { .. }
+            | E::State(_)
+            | E::File(_)
+            | E::Sink(_)
+            | E::Supervisor(_) => Self::Other(error.into()),
+        }
+    }
+}
+
+/// Passes an error through the agent, which returns it unchanged.
+impl From<CommandError> for AgentError {
+    fn from(error: CommandError) -> Self {
+        if let CommandError::Client(error) = error {
+            Self::Client(error)
+        } else {
+            Self::Connector(Box::new(error))
+        }
+    }
+}
+
+impl From<SecretFileError> for CommandError {
+    fn from(error: SecretFileError) -> Self {
+        Self::Other(error.into())
+    }
+}
+
 const fn of_certificate(problem: CertificateProblem) -> &'static str {
     use CertificateProblem as P;
     match problem {
@@ -278,6 +342,10 @@ mod tests {
             (Error::Options(OptionsError::NoAddress).into(), 64),
             (Error::Options(OptionsError::Plaintext { address: String::new() }).into(), 5),
             (CommandError::usage("", ""), 64),
+            (AgentError::NoConsumer.into(), 64),
+            (AgentError::WrongConsumer { consumer: String::new() }.into(), 5),
+            (AgentError::from(CommandError::refused("", "")).into(), 5),
+            (AgentError::from(CommandError::from(Error::NoLeader(refused()))).into(), 3),
             (anyhow::anyhow!("other").into(), 1),
             (anyhow::Error::from(ServerError::Fatal("disk".into())).into(), 6),
             (anyhow::Error::from(ServerError::Config(ConfigError::NoRootKey)).into(), 64),

@@ -6,19 +6,22 @@
     reason = "comments on arguments are help texts, where brackets name variables"
 )]
 
-mod agent;
 mod app;
 mod command;
 mod confirm;
 mod contexts;
+mod dashboard;
 mod dev;
 mod doctor;
+mod environment;
 mod exit;
 mod gate;
 mod manual;
 mod nodes;
 mod oauth;
 mod output;
+mod proof;
+mod query;
 mod report;
 mod resource;
 mod server;

@@ -1,23 +1,24 @@
 //! Resolves settings in order of precedence: flag, `REVOLVE_*` variable, configuration file, default.
 
 use std::{
-    env, fs,
+    fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use api::document::{Hex, Span};
+use agent::certificates::replacement_of;
+use api::document::Span;
 use clap::{ArgAction, ValueEnum};
 use client::ClientCertificate;
 use secrecy::SecretString;
 use serde::{Deserialize, Serialize};
 use server::{pem, text};
-use sha2::{Digest as _, Sha256};
 use workers::root_key::how_to_close;
 
 use crate::{
     contexts,
+    environment::variable,
     exit::CommandError,
     output::{Format, LogFormat},
 };
@@ -79,6 +80,36 @@ impl Flags {
     pub fn log_format(&self) -> LogFormat {
         let requested = variable("REVOLVE_LOG_FORMAT");
         requested.and_then(|word| LogFormat::from_str(&word, true).ok()).unwrap_or_default()
+    }
+}
+
+/// Connection settings in the configuration file of an agent or a gate. Flags override them.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Cluster {
+    #[serde(default)]
+    addr: Vec<String>,
+    token_file: Option<PathBuf>,
+    cacert: Option<PathBuf>,
+    client_cert: Option<PathBuf>,
+    client_key: Option<PathBuf>,
+}
+
+impl Cluster {
+    /// Fills in the settings that are missing from `flags`. Paths are relative to `dir`.
+    pub fn fill(self, flags: &mut Flags, dir: &Path) {
+        if flags.addr.is_empty() {
+            flags.addr = self.addr;
+        }
+        let paths = [
+            (&mut flags.token_file, self.token_file),
+            (&mut flags.cacert, self.cacert),
+            (&mut flags.client_cert, self.client_cert),
+            (&mut flags.client_key, self.client_key),
+        ];
+        for (flag, configured) in paths {
+            *flag = flag.take().or_else(|| configured.map(|path| dir.join(path)));
+        }
     }
 }
 
@@ -267,12 +298,6 @@ impl Settings {
     }
 }
 
-/// Returns the path for a renewed version of a certificate file. The name is a hash of the original's contents, so
-/// a file that an operator replaces takes precedence again.
-pub fn replacement_of(path: &Path, dir: &Path) -> std::io::Result<PathBuf> {
-    Ok(dir.join(format!("{}.pem", Hex(Sha256::digest(fs::read(path)?)[..8].to_vec()))))
-}
-
 fn half(given: &str, other: &str) -> CommandError {
     CommandError::usage(format!("only the client {given} is set"), format!("also set {other}"))
 }
@@ -305,11 +330,6 @@ pub fn read_secret(path: &Path) -> Result<SecretString, CommandError> {
 
 fn read_pem(path: &Path) -> std::io::Result<String> {
     text::decode(pem::tidy_pem(&fs::read(path)?))
-}
-
-/// An environment variable that is set and not empty.
-pub fn variable(name: &str) -> Option<String> {
-    env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 fn unreadable(kind: &str, path: &Path, error: &std::io::Error) -> CommandError {

@@ -20,7 +20,6 @@ pub mod level;
 pub mod mutations;
 pub mod name;
 pub mod outcome;
-pub mod placeholder;
 pub mod process;
 pub mod refusal;
 pub mod resource;

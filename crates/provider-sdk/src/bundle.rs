@@ -4,10 +4,11 @@ mod address;
 
 use std::collections::BTreeMap;
 
-use model::{name::CredentialName, placeholder, resource::target::Target};
+use model::{name::CredentialName, resource::target::Target};
 use secrecy::{ExposeSecret, SecretString};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::{Map, Value};
+use text::placeholder;
 
 pub use self::address::AddressSource;
 use self::address::KEPT_KEYS;

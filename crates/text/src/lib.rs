@@ -1,4 +1,6 @@
-//! Decodes text files that may have a byte-order mark or be UTF-16.
+//! Decodes text files that may have a byte-order mark or be UTF-16, and fills templates.
+
+pub mod placeholder;
 
 use std::{fs, io, path::Path};
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::agent::{
+use crate::{
     value::Value,
     write::{self, Access, SecretFileError},
 };

@@ -6,7 +6,7 @@ use std::{
     os::unix::net::UnixDatagram,
 };
 
-use crate::{agent::config::host_name, exit::CommandError};
+use crate::{AgentError, host_name};
 
 pub struct InstanceName {
     pub name: String,
@@ -21,7 +21,7 @@ impl InstanceName {
 
     /// Reserves the hostname, or `HOST-2`, `HOST-3` and so on for further replicas of the same `service`. Replicas
     /// with the same name would share a turn and restart together. A replacement replica reuses the freed name.
-    pub fn reserve(service: &impl Hash) -> Result<Self, CommandError> {
+    pub fn reserve(service: &impl Hash) -> Result<Self, AgentError> {
         let host = host_name()?;
         let mut number = 1;
         loop {

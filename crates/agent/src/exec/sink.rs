@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use model::time::Time;
 use nix::sys::signal::Signal;
 use secrecy::{ExposeSecret as _, SecretString};
 use tokio::{
@@ -12,15 +11,14 @@ use tokio::{
 
 use super::files::FieldFiles;
 use crate::{
-    agent::{
-        child::{ChildRequest, Order},
-        config::{CHECK_WITHIN, PAGE},
-        mapping::{EnvMapping, MappingError},
-        program,
-        value::{FieldError, Value, variable},
-        value_sink::{InstalledValue, SinkError, ValueSink},
-    },
-    exit::CommandError,
+    AgentError,
+    child::{ChildRequest, Order},
+    config::CHECK_WITHIN,
+    error::SinkError,
+    mapping::{EnvMapping, MappingError},
+    program,
+    value::{FieldError, Value, variable},
+    value_sink::{InstalledValue, ValueSink},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,10 +238,10 @@ impl ValueSink for ProgramSink {
         self.is_running
     }
 
-    async fn stage(&mut self, values: &[&Value]) -> Result<(), CommandError> {
+    async fn stage(&mut self, values: &[&Value]) -> Result<(), AgentError> {
         self.values.extend(values.iter().map(|value| (value.credential.clone(), (*value).clone())));
         if self.is_complete() && !self.is_running {
-            self.environment().map_err(|error| CommandError::usage(error.to_string(), PAGE))?;
+            self.environment().map_err(AgentError::Mapping)?;
             self.write_files()?;
         }
         Ok(())
@@ -266,7 +264,7 @@ impl ValueSink for ProgramSink {
         ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
     }
 
-    fn note_place(&mut self, _: u64, _: Time) {}
+    fn note_place(&mut self, _: u64, _: u64) {}
 }
 
 #[cfg(test)]
@@ -275,7 +273,7 @@ mod tests {
     use tokio::task::JoinHandle;
 
     use super::*;
-    use crate::agent::{config::GRACE, value::tests::version};
+    use crate::{config::GRACE, value::tests::version};
 
     /// Returns a sink, and a task that yields the `URL` variable of each start once the sink is dropped.
     fn start(files: Option<FieldFiles>) -> (ProgramSink, JoinHandle<Vec<String>>) {

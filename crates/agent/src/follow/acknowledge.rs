@@ -4,11 +4,14 @@
 use std::time::Duration;
 
 use client::{Client, Error, ReceiptStage, SubscribeOptions};
-use model::caps::{ACK_RANGES, TEXT_BYTES};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Follower, ValueSink};
-use crate::{agent::pending::PendingWork, exit::CommandError};
+use crate::{
+    AgentError,
+    limits::{ACK_RANGES, TEXT_BYTES},
+    pending::PendingWork,
+};
 
 /// A crash within this time after the acknowledgement is still blamed on the new version.
 const PROBATION: Duration = Duration::from_secs(60);
@@ -34,7 +37,7 @@ impl Announcement {
 impl<H: ValueSink> Follower<H> {
     /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays registered,
     /// so that the rollout remains halted.
-    pub async fn leave(&self, connect: impl Fn() -> Result<Client, CommandError>) {
+    pub async fn leave(&self, connect: impl Fn() -> Result<Client, AgentError>) {
         let has_failed =
             |pending: &PendingWork| pending.acknowledged_failure.is_some() && !pending.revisions.is_empty();
         let is_counted = self.identity.acknowledges && self.has_watched && !self.identity.instance.is_empty();
@@ -46,7 +49,7 @@ impl<H: ValueSink> Follower<H> {
     }
 
     /// Reports that the application crashed, if it recently switched to a new version. This halts the rollout.
-    pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, CommandError>, detail: &str) {
+    pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, AgentError>, detail: &str) {
         let suspects = self.announcements.iter().filter(|(name, announcement)| {
             self.holder.held(name).is_some_and(|installed| installed.version == announcement.version)
                 && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < PROBATION)
@@ -84,7 +87,7 @@ impl<H: ValueSink> Follower<H> {
         stage: ReceiptStage,
         revisions: &[(u64, u64)],
         detail: &str,
-    ) -> Result<bool, CommandError> {
+    ) -> Result<bool, AgentError> {
         if !self.identity.acknowledges {
             return Ok(true);
         }
@@ -125,7 +128,7 @@ impl<H: ValueSink> Follower<H> {
 async fn send_before_exit(
     subject: &str,
     limit: Duration,
-    request: impl Future<Output = Result<(), CommandError>>,
+    request: impl Future<Output = Result<(), AgentError>>,
 ) {
     match timeout(limit, request).await {
         Ok(Ok(())) => {}

@@ -6,11 +6,9 @@ use client::{Client, Error};
 
 use super::{Follower, Identity, ValueSink};
 use crate::{
-    agent::{
-        fetch::{FetchResult, fetch},
-        pending::PendingWork,
-    },
-    exit::CommandError,
+    AgentError,
+    fetch::{FetchResult, fetch},
+    pending::PendingWork,
 };
 
 /// How long a revoked value may stay installed while its replacement is fetched.
@@ -32,7 +30,7 @@ impl<H: ValueSink> Follower<H> {
         &mut self,
         client: &Client,
         work: &mut [(String, PendingWork)],
-    ) -> Result<BTreeMap<String, FetchResult>, CommandError> {
+    ) -> Result<BTreeMap<String, FetchResult>, AgentError> {
         let mut fetched = BTreeMap::new();
         for (name, pending) in work.iter_mut().filter(|(name, _)| self.holder.is_missing(name)) {
             let result = self.fetch(client, name, pending, Duration::MAX).await?;
@@ -56,7 +54,7 @@ impl<H: ValueSink> Follower<H> {
         name: &str,
         pending: &mut PendingWork,
         fetched: Option<FetchResult>,
-    ) -> Result<InstallOutcome, CommandError> {
+    ) -> Result<InstallOutcome, AgentError> {
         let installed = self.holder.held(name);
         let is_revoked = installed.is_some_and(|installed| pending.gone.contains(&installed.version));
         let is_behind =

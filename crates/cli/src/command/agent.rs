@@ -1,64 +1,24 @@
-//! Delivers credentials to applications: `revolve agent` as a sidecar, `revolve exec` as a wrapper. Both acknowledge
-//! a value only once it is in use. Secrets never go into logs, arguments or world-readable files.
+//! `revolve agent`: runs the agent as a sidecar, and reloads its configuration on SIGHUP.
 
-pub mod certificates;
-mod child;
-pub mod config;
-pub mod exec;
-mod fetch;
+pub(super) mod config;
 mod flags;
-mod follow;
-mod installer;
-pub mod job;
-pub mod lease;
-mod mapping;
-mod notify;
-mod pending;
-mod process_group;
-mod program;
-pub mod proof;
-mod render;
-mod state;
 mod status;
-mod url;
-mod value;
-mod value_sink;
-pub mod write;
 
-pub use value::variable;
+use std::path::PathBuf;
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
-
-use api::{
-    document::Span,
-    v1::{RenewTokenRequest, RenewTokenResponse},
-};
+use agent::{Agent, AgentError, SupervisorError, config::Config};
+use api::document::Span;
 use clap::Subcommand;
-use model::time::{self, Time};
+use model::time;
 use tokio::signal::unix::{SignalKind, signal};
-
-use child::SupervisorError;
-use config::{Config, GRACE, Tell};
-use follow::{Follower, Identity};
-use installer::FileInstaller;
-use state::{AgentStateError, Folder};
-use value_sink::SinkError;
-use write::SecretFileError;
 
 use crate::{
     app::{self, App},
     exit::{CommandError, Exit, Outcome},
-    output::{Output, when},
+    output::Output,
     settings::{Flags, Settings},
     systemd,
 };
-
-const RENEWED_EVERY: Duration = Duration::from_secs(3600);
-const MIN_TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Write an application's credentials to files, notify it of new values and acknowledge them
 #[derive(Debug, clap::Args)]
@@ -114,14 +74,14 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
 
 /// Runs until a shutdown signal. SIGHUP reloads the configuration.
 async fn serve(flags: &Flags, agent_flags: &flags::AgentFlags) -> Outcome {
-    let listen = |kind| signal(kind).map_err(SupervisorError::Signals);
+    let listen = |kind| signal(kind).map_err(|error| AgentError::from(SupervisorError::Signals(error)));
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut hangup = listen(SignalKind::hangup())?;
     let mut next = read(flags, agent_flags)?;
     loop {
         let (config, app) = next;
-        let mut follower = start(&config)?;
+        let mut agent = Agent::start(&config, || systemd::ready("the files are written"))?;
         // Resolves to the reloaded configuration, or to `None` on a shutdown signal.
         let reload_or_shutdown = async {
             loop {
@@ -136,13 +96,12 @@ async fn serve(flags: &Flags, agent_flags: &flags::AgentFlags) -> Outcome {
             }
         };
         let reloaded = tokio::select! {
-            Err(error) = follower.run(|| app.client()) => Err(error),
-            () = keep_access(&app, &config.state) => Ok(None),
+            Err(error) = agent.run(&app) => Err(error),
             next = reload_or_shutdown => Ok(next),
         };
         let keeps_instance = matches!(&reloaded, Ok(Some((next, _))) if next.instance == config.instance);
         if !keeps_instance {
-            follower.leave(|| app.client()).await;
+            agent.leave(&app).await;
         }
         let Some(reloaded) = reloaded? else {
             // Unfinished work is saved and resumes at the next start.
@@ -163,85 +122,27 @@ fn read(flags: &Flags, agent_flags: &flags::AgentFlags) -> Result<(Config, App),
     Ok((config, App { output: Output::new(settings.format, app::now()), settings }))
 }
 
-fn start(config: &Config) -> Result<Follower<FileInstaller>, CommandError> {
-    for credential in &config.credentials {
-        if matches!(credential.tell, Tell::Nobody)
-            && credential.check.is_empty()
-            && credential.grace.is_none()
-        {
-            warn_unnotified(&credential.name, "add a signal, a hook or a check");
+#[cfg(test)]
+mod tests {
+    use agent::{Format, Value, limits, render};
+    use client::v1::GetSecretResponse;
+    use model::{caps, resource::target::Alphabet};
+    use secrecy::ExposeSecret as _;
+
+    #[test]
+    fn the_agent_has_the_limits_of_the_model() {
+        assert_eq!((limits::ACK_RANGES, limits::TEXT_BYTES), (caps::ACK_RANGES, caps::TEXT_BYTES));
+    }
+
+    #[test]
+    fn generated_passwords_need_no_quoting() {
+        for alphabet in [Alphabet::Alphanumeric, Alphabet::UrlSafe, Alphabet::Symbols] {
+            let (username, password) = ("app_a".into(), alphabet.characters().into());
+            let value =
+                Value::new("orders-db", GetSecretResponse { username, password, ..Default::default() });
+            let [quoted, unquoted] =
+                [Format::Env, Format::EnvUnquoted].map(|format| render(format, "", &value).unwrap());
+            assert_eq!(quoted.expose_secret(), unquoted.expose_secret(), "{alphabet:?}");
         }
-    }
-    let (state_dir, state) = Folder::open(&config.state)?;
-    let mut installer = FileInstaller::new(config.credentials.clone(), state_dir, state);
-    installer.report_readiness();
-    let (cursor, confirmed) = installer.place();
-    let identity = Identity { instance: config.instance.clone(), acknowledges: true, ..Identity::default() };
-    tracing::info!(instance = config.instance, place = cursor, "following the feed");
-    Ok(Follower::new(installer, identity, cursor, confirmed))
-}
-
-/// Warns that an acknowledgement will only prove that a file was written. Setting a grace period marks that as intended.
-fn warn_unnotified(credential: &str, fix: &str) {
-    tracing::warn!(
-        credential,
-        "the application is not notified of new values, and its old login may be retired {GRACE:?} after its files change; \
-         {fix}, or set a grace period if it rereads the files by itself"
-    );
-}
-
-/// Renews the token and the client certificate, and updates the trusted CAs. Runs until dropped.
-pub async fn keep_access(app: &App, state: &Path) {
-    tokio::join!(certificates::keep_current(app, state), renew_token(app));
-}
-
-/// Renews the token in the last third of its lifetime. Runs until dropped.
-async fn renew_token(app: &App) {
-    let mut last_expiry = None;
-    loop {
-        let renewal = async { Ok::<_, CommandError>(app.client()?.renew_token(RenewTokenRequest {}).await?) };
-        let wait = match renewal.await {
-            // The token never expires.
-            Ok(RenewTokenResponse { expires_ms: 0 }) => return std::future::pending().await,
-            Ok(RenewTokenResponse { expires_ms }) => {
-                if last_expiry.is_some_and(|last_expiry| last_expiry < expires_ms) {
-                    tracing::info!(
-                        "the token was renewed and is valid until {}",
-                        when::seconds(Time(expires_ms))
-                    );
-                }
-                last_expiry = Some(expires_ms);
-                Duration::from_millis(Time(expires_ms).since(app::now()).0 / 4)
-            }
-            Err(error) => {
-                tracing::warn!("failed to renew the token: {error}");
-                TOKEN_RETRY_DELAY
-            }
-        };
-        tokio::time::sleep(wait.clamp(MIN_TOKEN_CHECK_INTERVAL, RENEWED_EVERY)).await;
-    }
-}
-
-impl From<AgentStateError> for CommandError {
-    fn from(error: AgentStateError) -> Self {
-        Self::Other(error.into())
-    }
-}
-
-impl From<SecretFileError> for CommandError {
-    fn from(error: SecretFileError) -> Self {
-        Self::Other(error.into())
-    }
-}
-
-impl From<SinkError> for CommandError {
-    fn from(error: SinkError) -> Self {
-        Self::Other(error.into())
-    }
-}
-
-impl From<SupervisorError> for CommandError {
-    fn from(error: SupervisorError) -> Self {
-        Self::Other(error.into())
     }
 }

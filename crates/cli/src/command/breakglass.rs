@@ -10,11 +10,12 @@ use client::{
     },
 };
 
-use super::{envelope, note_older, resource::unknown_answer, text};
+use super::{envelope, note_older, text};
 use crate::{
     app::App,
     confirm::confirm,
     exit::{CommandError, Exit, Outcome},
+    query::unknown_answer,
     wait::{self, Poll},
 };
 

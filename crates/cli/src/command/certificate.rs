@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use agent::certificates::{facts_of, renew_into};
 use anyhow::Context as _;
 use api::document::{self, Certificate, IssuedCertificate, Timestamp};
 use clap::{Subcommand, builder::PossibleValuesParser};
@@ -26,7 +27,6 @@ use zeroize::Zeroizing;
 
 use super::text;
 use crate::{
-    agent::certificates::{facts_of, renew_into},
     app::App,
     confirm::confirm,
     exit::{CommandError, Exit, Outcome},
@@ -144,7 +144,7 @@ async fn renew(app: &App, before: Option<document::Span>) -> Outcome {
         app.output.note(&format!("`{}` is good for {remaining}, and stays", path.display()));
         return Ok(Exit::Done);
     }
-    let until = renew_into(app, &current, path).await?;
+    let until = Time(renew_into(app, &current, path).await?);
     app.output.note(&format!("`{}` is good until {}", path.display(), when::seconds(until)));
     Ok(Exit::Done)
 }
@@ -161,7 +161,7 @@ pub async fn issue_into(
     let path_for = |extension: &str| out.join(format!("{name}.{extension}"));
     let (certificate, key) = (path_for("pem"), path_for("key"));
     // Create the files first, so that no certificate is issued that cannot be saved.
-    let mut files = [create(&certificate, 0o644)?, create(&key, 0o600)?];
+    let mut files = create_both(&certificate, &key)?;
     match ask(client, name, ttl).await.and_then(|(response, pem)| {
         files[0].write_all(response.certificate_pem.as_bytes())?;
         files[1].write_all(pem.as_bytes())?;
@@ -208,6 +208,16 @@ async fn ask(
     Ok((client.issue_certificate(request).await?, key))
 }
 
+/// Creates the files for a certificate and its key, or neither: a leftover file would block the next attempt.
+fn create_both(certificate: &Path, key: &Path) -> Result<[File; 2], CommandError> {
+    let certificate_file = create(certificate, 0o644)?;
+    let key_file = create(key, 0o600).inspect_err(|_| {
+        // Report the first error.
+        let _ = fs::remove_file(certificate);
+    })?;
+    Ok([certificate_file, key_file])
+}
+
 fn create(path: &Path, mode: u32) -> Result<File, CommandError> {
     let opened = File::options().write(true).create_new(true).mode(mode).open(path);
     opened.map_err(|error| {
@@ -216,4 +226,21 @@ fn create(path: &Path, mode: u32) -> Result<File, CommandError> {
             "choose a directory without this certificate; existing files are never overwritten",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_file_that_cannot_be_created_leaves_no_certificate_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (certificate, key) = (dir.path().join("app.pem"), dir.path().join("app.key"));
+        fs::write(&key, "an earlier key").unwrap();
+        assert!(create_both(&certificate, &key).is_err());
+        assert!(!certificate.exists());
+        assert_eq!(fs::read_to_string(&key).unwrap(), "an earlier key");
+        fs::remove_file(&key).unwrap();
+        create_both(&certificate, &key).unwrap();
+    }
 }

@@ -87,7 +87,7 @@ pub fn run(app: &App, verb: Verb) -> Outcome {
             contexts::choose(&name)?;
             app.output.note(&format!("context `{name}` is in use"));
             for variable in ["REVOLVE_ADDR", "REVOLVE_TOKEN", "REVOLVE_TOKEN_FILE", "REVOLVE_CONTEXT"] {
-                if crate::settings::variable(variable).is_some() {
+                if crate::environment::variable(variable).is_some() {
                     app.output.note(&format!("{variable} is set and overrides the context"));
                 }
             }

@@ -2,13 +2,13 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
+use agent::certificates::facts_of;
 use api::v1::{GetKeyStatusRequest, GetStatusRequest};
 use model::time::Time;
 use serde::Serialize;
 use server::offline::Part;
 
 use crate::{
-    agent::certificates::facts_of,
     app::App,
     doctor::{Examination, Node, examine},
     exit::{CommandError, Exit, Outcome},

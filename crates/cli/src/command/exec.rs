@@ -1,42 +1,29 @@
 //! `revolve exec`: runs a program with credentials in its environment or in files, and restarts it at each rotation.
 
-mod files;
-mod instance;
-mod sink;
+use std::{ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
 
-use std::{convert::Infallible, ffi::OsString, path::PathBuf, process::ExitCode, time::Duration};
-
-use api::document::Span;
+use agent::{
+    AgentError, EnvMapping, Program,
+    exec::{self, ExecConfig, OnRotation},
+    is_executable,
+    job::SUFFIX_BYTES,
+    lease::{self, Logins},
+};
+use api::{document::Span, v1::EnterStepRequest};
 use clap::builder::NonEmptyStringValueParser;
-use model::time::Time;
-use tokio::sync::mpsc;
+use model::{
+    caps,
+    name::{JobName, NameError},
+};
 
-use self::{
-    files::FieldFiles,
-    instance::InstanceName,
-    sink::{OnRotation, ProgramSink, ValueDelivery},
-};
-use super::{
-    child::{ChildRequest, Order, Program, Supervisor, supervise},
-    config::{GRACE, signal},
-    follow::{Follower, Identity},
-    job, lease,
-    mapping::EnvMapping,
-    program::is_executable,
-    proof::Door,
-    value_sink::{SinkError, ValueSink as _},
-    warn_unnotified,
-};
+use super::{agent::config::signal, lease::LeaseOptions};
 use crate::{
     app::{self, App},
-    command::lease::LeaseOptions,
     exit::CommandError,
-    output::Output,
+    output::{Output, complain},
+    proof::Door,
     settings::{Flags, Settings},
 };
-
-/// How long to wait for the cluster at startup.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Run a program with credentials in its environment, and restart it at each rotation
 #[derive(Debug, clap::Args)]
@@ -59,7 +46,7 @@ pub struct Args {
     #[command(flatten)]
     lease_options: LeaseOptions,
     /// Run once as a job with this name; rotations wait for it until it exits or sends no heartbeat for --ttl [default: 1m]
-    #[arg(long, value_name = "NAME", value_parser = job::name,
+    #[arg(long, value_name = "NAME", value_parser = parse_job_name,
         conflicts_with_all = ["lease", "consumer", "on_rotation", "identity", "step"])]
     job: Option<String>,
     /// Acknowledge each new value as this consumer, once the program runs with it
@@ -107,99 +94,42 @@ pub async fn run(flags: &Flags, args: Args) -> Result<ExitCode, CommandError> {
     let program = Program { words: args.program, kill_after: args.kill_after.map(duration) };
     if let Some(task) = args.task {
         let clients = Door::new(&app, args.proof, args.lease_options.identity.clone());
-        return lease::run(&clients, task, args.lease, args.lease_options, &args.env, &program).await;
+        let logins = select_logins(task, args.lease, args.lease_options)?;
+        let connect = async || clients.client().await.map_err(AgentError::from);
+        return tokio::select! {
+            code = lease::run(connect, logins, &args.env, &program, complain) => Ok(code?.into()),
+            never = clients.keep() => match never {},
+        };
     }
-    if on_rotation == OnRotation::Nothing
-        && args.consumer.is_some()
-        && args.check.is_none()
-        && args.grace.is_none()
-    {
-        warn_unnotified(&args.credential.join(", "), "use `--on-rotation signal NAME` or `--check`");
-    }
-    // Duplicates would make the sink wait for more values than will arrive.
-    let mut credentials = args.credential;
-    credentials.sort();
-    credentials.dedup();
-    let (sender, requests) = mpsc::channel(1);
-    let delivery = ValueDelivery {
-        files: args.files.as_deref().map(|dir| FieldFiles::make(dir, &credentials)).transpose()?,
-        credentials: credentials.clone(),
+    let config = ExecConfig {
+        credentials: args.credential,
         on_rotation,
+        files: args.files,
         mappings: args.env,
-        check: args.check.into_iter().collect(),
-        grace: args.grace.map_or(GRACE, duration),
+        check: args.check,
+        grace: args.grace.map(duration),
     };
-    let sink = ProgramSink::new(delivery, sender);
-    if let Some(name) = &args.job {
-        let mut run = job::Run::new(&app, name, args.lease_options.ttl);
-        let result = run_job(&mut run, sink, supervise(&program, requests)).await;
-        run.end().await;
-        return result;
-    }
-    let instance = match (args.instance, &args.consumer) {
-        (None, Some(consumer)) => InstanceName::reserve(&(&app.settings.addresses, consumer, &credentials))?,
-        (name, _) => InstanceName::given(name.unwrap_or_default()),
+    let code = match &args.job {
+        Some(name) => {
+            exec::run_job(&app, config, &program, name, args.lease_options.ttl.map(duration), complain).await
+        }
+        None => exec::run_service(&app, config, &program, args.consumer, args.instance).await,
     };
-    let identity = Identity {
-        instance: instance.name.clone(),
-        acknowledges: args.consumer.is_some(),
-        consumer: args.consumer,
-        patience: Some(PATIENCE),
-    };
-    run_service(&app, Follower::new(sink, identity, 0, Time::default()), &program, requests).await
+    Ok(code?.into())
 }
 
-/// Runs the program across rotations, and reports its exit to the cluster.
-async fn run_service(
-    app: &App,
-    mut follower: Follower<ProgramSink>,
-    program: &Program,
-    mut requests: mpsc::Receiver<ChildRequest>,
-) -> Result<ExitCode, CommandError> {
-    let connect = || app.client();
-    let mut supervisor = Supervisor::new(program)?;
-    let outcome = tokio::select! {
-        exit = supervisor.run(&mut requests) => exit,
-        Err(error) = follower.run(connect) => Err(error),
-    };
-    let failure = match &outcome {
-        Ok(exit) => exit.failure.clone(),
-        // An invalid command line is not the fault of the credential version.
-        Err(error) => supervisor.has_started().then(|| error.chain()),
-    };
-    match failure {
-        // The next instance must not get its turn while the remaining processes are being stopped.
-        Some(detail) => tokio::join!(follower.report_crash(connect, &detail), supervisor.stop()).1?,
-        None => follower.leave(connect).await,
-    }
-    Ok(ExitCode::from(outcome?.code))
-}
-
-/// Runs the program once with the current values. Only a revocation stops it.
-async fn run_job(
-    run: &mut job::Run<'_>,
-    mut sink: ProgramSink,
-    program: impl Future<Output = Result<u8, CommandError>>,
-) -> Result<ExitCode, CommandError> {
-    let values = run.start(&sink.credentials()).await?;
-    sink.stage(&values.iter().collect::<Vec<_>>()).await?;
-    let start_and_watch = async {
-        let start = async {
-            for value in &values {
-                sink.give(value).await?;
-            }
-            std::future::pending::<Result<Infallible, SinkError>>().await
-        };
-        let revoked = tokio::select! {
-            Err(error) = start => return Err(error),
-            revoked = run.until_revoked() => revoked,
-        };
-        sink.order(Order::Stop).await.map(|()| revoked)
-    };
-    tokio::select! {
-        biased;
-        code = program => Ok(ExitCode::from(code?)),
-        revoked = start_and_watch => Err(revoked?),
+fn select_logins(
+    task: String,
+    lease: Option<(String, String)>,
+    options: LeaseOptions,
+) -> Result<Logins, CommandError> {
+    match lease {
+        Some((target, role)) => Ok(Logins::One(options.request(target, role, task))),
+        None if options.ttl.is_some() => Err(CommandError::usage(
+            "`--ttl` needs `--lease`",
+            "the templates determine the lifetime of a step's logins",
+        )),
+        None => Ok(Logins::Step(EnterStepRequest { task, step: options.step.unwrap_or_default() })),
     }
 }
 
@@ -240,4 +170,19 @@ fn leased(text: &str) -> Result<(String, String), LeaseFlagError> {
         }
         _ => Err(LeaseFlagError),
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum JobNameError {
+    #[error(transparent)]
+    Invalid(#[from] NameError),
+    #[error("use at most {max} characters")]
+    TooLong { max: usize },
+}
+
+/// Validates a job name, which must leave room for the suffix.
+fn parse_job_name(text: &str) -> Result<String, JobNameError> {
+    text.parse::<JobName>()?;
+    let max = caps::NAME_BYTES - SUFFIX_BYTES;
+    if text.len() > max { Err(JobNameError::TooLong { max }) } else { Ok(text.to_owned()) }
 }

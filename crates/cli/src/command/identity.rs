@@ -15,11 +15,12 @@ use api::{
 };
 use clap::Subcommand;
 
-use super::{list, resource, text};
+use super::{resource, text};
 use crate::{
     app::App,
     confirm::confirm,
     exit::{Exit, Outcome},
+    query,
 };
 
 #[derive(Debug, Subcommand)]
@@ -208,7 +209,7 @@ pub async fn owner(app: &App, verb: Owner) -> Outcome {
             response.kept_tokens.join(", ")
         ));
     }
-    let all = list::all(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
+    let all = query::all(&client, Kind::Identity).await?.into_iter().filter_map(|it| it.kind);
     let is_theirs = |it: &Wire| matches!(it, Wire::Identity(identity) if identity.owner.to_lowercase() == owner.to_lowercase());
     let owned = all.filter(is_theirs).count();
     let next =

@@ -1,16 +1,17 @@
 //! `revolve job`: registers work that must not lose its login, so that rotations wait for it.
 
+use agent::job::patiently;
 use api::{
     document::{ConsumerJob, Span},
     v1::{EndJobRequest, ListJobsRequest, RenewJobRequest, StartJobRequest},
 };
 use clap::Subcommand;
 
-use super::{resource::unknown_answer, text};
+use super::text;
 use crate::{
-    agent::job::patiently,
     app::App,
     exit::{Exit, Outcome},
+    query::unknown_answer,
 };
 
 #[derive(Debug, Subcommand)]

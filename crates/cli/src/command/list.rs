@@ -6,7 +6,7 @@ use anyhow::bail;
 use api::{
     document::{Resource, Summary},
     resource::Kind,
-    v1::{self, ListResourcesRequest, resource::Kind as Wire},
+    v1::{self, resource::Kind as Wire},
 };
 use client::Client;
 
@@ -14,6 +14,7 @@ use super::text;
 use crate::{
     app::App,
     exit::{CommandError, Exit, Outcome},
+    query::all,
     show::{self, resource::Row},
 };
 
@@ -118,19 +119,6 @@ pub async fn credentials(client: &Client, filter: &Filter) -> Result<Vec<v1::Cre
 fn mentions(resource: &Resource, word: &str) -> bool {
     let text = serde_json::to_string(&(&resource.metadata, &resource.spec)).unwrap_or_default();
     text.to_lowercase().contains(&word.to_lowercase())
-}
-
-pub async fn all(client: &Client, kind: Kind) -> Result<Vec<v1::Resource>, CommandError> {
-    let (mut found, mut page_token) = (Vec::new(), String::new());
-    loop {
-        let kind = v1::ResourceKind::from(kind).into();
-        let page = client.resources(ListResourcesRequest { kind, page_size: 0, page_token }).await?;
-        found.extend(page.resources);
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            return Ok(found);
-        }
-    }
 }
 
 /// All identities and credentials, used to find the owners, environments, targets and users of a resource.

@@ -1,5 +1,6 @@
 //! Defines and dispatches the `revolve <noun> <verb>` commands. Each noun has its own file.
 
+mod agent;
 mod apply;
 mod approval;
 mod audit;
@@ -14,6 +15,7 @@ mod debug;
 mod doctor;
 mod envelope;
 mod exam;
+mod exec;
 mod feed;
 mod finding;
 mod health;
@@ -23,16 +25,16 @@ mod import;
 mod job;
 mod key;
 pub mod kind;
-pub mod lease;
+mod lease;
 mod ledger;
-pub mod list;
+mod list;
 mod listen;
 mod login;
 mod noun;
 mod policy;
 mod prune;
 mod report;
-pub mod resource;
+mod resource;
 mod revocation;
 mod rotation;
 mod schedule;
@@ -45,14 +47,13 @@ mod task;
 mod task_receipt;
 mod template;
 mod token;
-pub mod ui;
+mod ui;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::{
-    agent,
     app::{self, App},
     dev,
     exit::{CommandError, Exit, Outcome},
@@ -84,7 +85,7 @@ enum Command {
     /// Write an application's credentials to files and keep them current
     Agent(Box<agent::Args>),
     /// Run a program with credentials in its environment
-    Exec(Box<agent::exec::Args>),
+    Exec(Box<exec::Args>),
     /// Proxy connections so that applications and agents never see their login
     Gate(Box<crate::gate::Args>),
     /// Run one node of a cluster
@@ -232,7 +233,7 @@ pub async fn run(cli: Cli) -> ExitCode {
         Command::Server(args) => return local(server::run(args).await),
         Command::Dev(args) => return local(dev::run(args).await),
         Command::Exec(args) => {
-            return agent::exec::run(&flags, *args).await.unwrap_or_else(|error| error.report().into());
+            return exec::run(&flags, *args).await.unwrap_or_else(|error| error.report().into());
         }
         Command::Agent(args) => agent::run(&flags, *args).await,
         Command::Gate(args) => crate::gate::run(&flags, *args).await,

@@ -9,7 +9,7 @@ use api::{
 use client::Client;
 
 use super::list::{self, Selector};
-use crate::{app::App, confirm::confirm, exit::CommandError, resource::source::LocatedResource};
+use crate::{app::App, confirm::confirm, exit::CommandError, query, resource::source::LocatedResource};
 
 /// Flags that remove undeclared resources after the declared ones are applied.
 #[derive(Debug, clap::Args)]
@@ -46,7 +46,7 @@ impl Prune {
         kinds.sort_by_key(|kind| std::cmp::Reverse(*kind));
         let mut found = Vec::new();
         // A credential inherits the labels of its identity.
-        let identities = list::all(client, Kind::Identity).await?;
+        let identities = query::all(client, Kind::Identity).await?;
         let inherited = |resource: &Resource, key: &String| {
             let Some(Wire::Credential(it)) = &resource.kind else { return None };
             let mut identities = identities.iter();
@@ -54,7 +54,7 @@ impl Prune {
             identity.labels.get(key).cloned()
         };
         for kind in kinds {
-            for resource in list::all(client, kind).await? {
+            for resource in query::all(client, kind).await? {
                 let label = |key| resource.labels.get(key).cloned().or_else(|| inherited(&resource, key));
                 let matches = labels.iter().all(|(key, value)| label(key).as_ref() == Some(value));
                 let undeclared = resource.key().filter(|key| matches && !declared.contains(key));

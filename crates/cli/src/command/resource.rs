@@ -6,7 +6,6 @@ use api::{
     v1::{GetResourceRequest, RemoveResourceRequest, ResourceKind},
 };
 use clap::Subcommand;
-use client::Error;
 
 use super::{
     list::{self, Filter},
@@ -16,6 +15,7 @@ use crate::{
     app::App,
     confirm::confirm,
     exit::{Exit, Outcome},
+    query::unknown_answer,
 };
 
 #[derive(Debug, Subcommand)]
@@ -61,9 +61,4 @@ pub async fn run(app: &App, kind: Kind, verb: Verb) -> Outcome {
         }
     }
     Ok(Exit::Done)
-}
-
-/// The error for a response that this version of the CLI cannot interpret.
-pub fn unknown_answer() -> Error {
-    Error::Failed { message: "the response is empty or comes from a newer version".to_owned() }
 }

@@ -7,11 +7,12 @@ use clap::Subcommand;
 use client::v1::{AbortRotationRequest, ConfirmRotationRequest, GetRotationRequest, RetryRotationRequest};
 use secrecy::ExposeSecret as _;
 
-use super::{note_older, resource::unknown_answer, schedule, text};
+use super::{note_older, schedule, text};
 use crate::{
     app::App,
     confirm::confirm,
     exit::{Exit, Outcome},
+    query::unknown_answer,
     settings, wait,
 };
 

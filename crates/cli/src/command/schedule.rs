@@ -13,14 +13,12 @@ use model::{
 };
 use server::time_zones::BundledTimeZones;
 
-use super::{
-    resource::{self, unknown_answer},
-    text,
-};
+use super::{resource, text};
 use crate::{
     app::{self, App},
     exit::{CommandError, Exit, Outcome},
     output::when,
+    query::unknown_answer,
     show,
     wait::{self, Poll},
 };

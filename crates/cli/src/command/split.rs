@@ -16,11 +16,12 @@ use client::{Client, Error};
 use model::feed::event::ReasonCode;
 
 use self::plan::{Declared, Move, Plan};
-use super::{list, resource::unknown_answer, revocation, text};
+use super::{revocation, text};
 use crate::{
     app::{self, App},
     confirm::confirm,
     exit::{CommandError, Exit, Outcome},
+    query::{self, unknown_answer},
     wait::{self, Poll},
 };
 
@@ -89,7 +90,7 @@ impl Split<'_> {
         let shared = self.resource(Kind::Credential, &self.args.name).await?;
         let mut resources = Vec::new();
         for kind in [Kind::Identity, Kind::Credential, Kind::Schedule, Kind::Consumer] {
-            resources.extend(list::all(&self.client, kind).await?);
+            resources.extend(query::all(&self.client, kind).await?);
         }
         let users: BTreeMap<_, _> = self.args.user.iter().cloned().collect();
         Plan::new(&Declared { shared, resources, users, every: self.args.every })

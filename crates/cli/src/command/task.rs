@@ -16,9 +16,9 @@ use clap::Subcommand;
 
 use super::text;
 use crate::{
-    agent::{lease::GATED, proof::Door},
     app::App,
-    exit::{CommandError, Exit, Outcome},
+    exit::{CommandError, Exit, GATED, Outcome},
+    proof::Door,
 };
 
 #[derive(Debug, Subcommand)]

@@ -17,7 +17,7 @@ use super::{
     target::{ADMIN, DemoTarget, Session},
     waiting,
 };
-use crate::{app, command::ui};
+use crate::{app, dashboard};
 
 pub const CREDENTIAL: &str = "demo";
 const CONSUMER: &str = "demo-app";
@@ -272,7 +272,7 @@ impl Story {
         let http = Http::new(None, SETTLED_WITHIN).map_err(|fault| anyhow!("{fault}"))?;
         let addresses = self.nodes().addresses();
         let first = addresses.split(',').next().unwrap_or_default();
-        Ok(ui::link(&http, first, &self.nodes().token()?).await?)
+        Ok(dashboard::link(&http, first, &self.nodes().token()?).await?)
     }
 
     fn next_commands(&self, link: &str) -> anyhow::Result<()> {

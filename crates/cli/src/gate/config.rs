@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use agent::host_name;
 use anyhow::ensure;
 use api::document::Span;
 use gate::config::{BoxError, Config, Drain, KEEP, WrittenListener, parse_address};
@@ -14,10 +15,9 @@ use serde_json::Value;
 use server::text;
 
 use crate::{
-    agent::config::{Cluster, host_name},
     exit::CommandError,
     resource::document::{Words, parse_one},
-    settings::{self, Flags},
+    settings::{self, Cluster, Flags},
 };
 
 pub const PAGE: &str = "see `revolve help gate`";

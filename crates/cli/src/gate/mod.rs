@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use agent::keep_access;
 use anyhow::Context as _;
 use clap::Subcommand;
 use futures::{FutureExt as _, future::Fuse};
@@ -24,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 
 use self::config::{PAGE, in_one_line};
 use crate::{
-    agent::keep_access,
     app::{self, App},
     exit::{CommandError, Exit, Outcome},
     output::Output,

@@ -73,8 +73,8 @@ pub struct Output {
 
 impl Output {
     pub fn new(format: Format, now: Time) -> Self {
-        let plain = crate::settings::variable("NO_COLOR").is_some()
-            || crate::settings::variable("TERM").is_some_and(|term| term == "dumb");
+        let plain = crate::environment::variable("NO_COLOR").is_some()
+            || crate::environment::variable("TERM").is_some_and(|term| term == "dumb");
         Self {
             format,
             colour: !plain && io::stdout().is_terminal(),

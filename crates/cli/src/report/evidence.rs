@@ -11,9 +11,9 @@ use model::time::Time;
 use server::evidence::{Evidence, Sources};
 
 use crate::{
-    command::list,
     exit::CommandError,
     output::{Output, Screen, complain, when},
+    query,
 };
 
 /// Maximum number of rows scanned per kind.
@@ -22,9 +22,8 @@ const LOOKED_AT: u32 = 1_000;
 pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Result<Evidence, CommandError> {
     let request = v1::GetResourceRequest { kind: v1::ResourceKind::Identity.into(), name: name.to_owned() };
     let identity = client.resource(request).await?.resource;
-    let identity =
-        identity.as_ref().and_then(Resource::of).ok_or_else(crate::command::resource::unknown_answer)?;
-    let mut credentials = list::all(client, Kind::Credential).await?;
+    let identity = identity.as_ref().and_then(Resource::of).ok_or_else(query::unknown_answer)?;
+    let mut credentials = query::all(client, Kind::Credential).await?;
     credentials
         .retain(|it| matches!(&it.kind, Some(v1::resource::Kind::Credential(it)) if it.identity == name));
     let mut rotations = Vec::new();
@@ -39,8 +38,8 @@ pub async fn gather(client: &Client, name: &str, from: Time, now: Time) -> Resul
         identity,
         credentials,
         rotations,
-        schedules: list::all(client, Kind::Schedule).await?,
-        templates: list::all(client, Kind::LeaseTemplate).await?,
+        schedules: query::all(client, Kind::Schedule).await?,
+        templates: query::all(client, Kind::LeaseTemplate).await?,
         revocations: client.revocations(revocations).await?.revocations,
         leases: client.list_leases(leases).await?.leases,
         findings: client.list_findings(v1::ListFindingsRequest::default()).await?.findings,

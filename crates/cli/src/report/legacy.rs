@@ -10,7 +10,7 @@ use client::Client;
 use server::evidence::legacy::{describe, is_legacy};
 
 use super::measures::Measure;
-use crate::{command::list, exit::CommandError};
+use crate::{exit::CommandError, query};
 
 /// Maximum number of keys that the measure describes.
 const DESCRIBED: usize = 20;
@@ -18,7 +18,7 @@ const DESCRIBED: usize = 20;
 /// The names of the credentials that have a schedule.
 pub(super) async fn scheduled(client: &Client) -> Result<BTreeSet<String>, CommandError> {
     let credential = |it| if let Wire::Schedule(it) = it { Some(it.credential) } else { None };
-    Ok(list::all(client, Kind::Schedule).await?.into_iter().filter_map(|it| credential(it.kind?)).collect())
+    Ok(query::all(client, Kind::Schedule).await?.into_iter().filter_map(|it| credential(it.kind?)).collect())
 }
 
 pub(super) fn measure(

@@ -8,7 +8,7 @@ use model::time::{Span, Time};
 use serde::Serialize;
 
 use super::legacy;
-use crate::{command::list, exit::CommandError};
+use crate::{exit::CommandError, query};
 use api::resource::Kind;
 
 /// How many of the newest grants and revocations are scanned.
@@ -71,7 +71,7 @@ const fn measure(good: bool, found: String, evidence: &'static str) -> Measure {
 pub async fn of(client: &Client, now: Time) -> Result<BTreeMap<&'static str, Measure>, CommandError> {
     use v1::resource::Kind as Wire;
     let listed = async |kind| {
-        Ok::<_, CommandError>(list::all(client, kind).await?.into_iter().filter_map(|it| it.kind))
+        Ok::<_, CommandError>(query::all(client, kind).await?.into_iter().filter_map(|it| it.kind))
     };
     let identity = |it| if let Wire::Identity(it) = it { Some(it) } else { None };
     let credential = |it| if let Wire::Credential(it) = it { Some(it) } else { None };

@@ -16,7 +16,7 @@ use super::{
     DECLARED,
     document::{self, Document},
 };
-use crate::{exit::CommandError, settings};
+use crate::{environment, exit::CommandError, settings};
 
 #[derive(Clone, Debug)]
 pub struct LocatedResource {
@@ -83,7 +83,7 @@ fn read(
 fn read_secret(reference: &SecretRef, dir: &Path) -> Result<SecretString, CommandError> {
     match reference {
         SecretRef::File(path) => settings::read_secret(&dir.join(path)),
-        SecretRef::Env(name) => settings::variable(name).map(Into::into).ok_or_else(|| {
+        SecretRef::Env(name) => environment::variable(name).map(Into::into).ok_or_else(|| {
             CommandError::usage(
                 format!("the environment variable `{name}` is not set"),
                 "set it and try again",

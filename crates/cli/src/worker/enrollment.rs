@@ -2,6 +2,7 @@
 
 use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt as _, path::Path};
 
+use agent::write;
 use anyhow::Context as _;
 use api::v1::EnrollWorkerRequest;
 use client::{CertificateProblem, Client, ClientCertificate, Options};
@@ -13,7 +14,6 @@ use super::{
     proxy::ProxyFlags,
 };
 use crate::{
-    agent::write,
     exit::{CommandError, Exit},
     settings::Flags,
 };

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use agent::write::{self, Access};
 use anyhow::Context as _;
 use api::{
     document::Span,
@@ -25,7 +26,6 @@ use zeroize::Zeroizing;
 
 use super::enrollment::Enrollment;
 use crate::{
-    agent::write::{self, Access},
     app::App,
     exit::{CommandError, Exit, Outcome},
     output::when,

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use agent::certificates;
 use anyhow::Context as _;
 use clap::Subcommand;
 use provider_sdk::NodeSettings;
@@ -24,7 +25,6 @@ use workers::RealTools;
 
 use self::{enrollment::Enrollment, invitation::Invitation};
 use crate::{
-    agent::certificates,
     app::{self, App},
     exit::{CommandError, Exit, Outcome},
     output::Output,

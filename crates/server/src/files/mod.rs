@@ -1,7 +1,8 @@
 //! Helpers to create files safely, set their owner and decode their text.
 
 pub mod owner;
-pub mod text;
+
+pub use ::text;
 
 use std::{
     fs::{self, File},

@@ -3,13 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use model::placeholder::quoted_for_url;
 use provider_sdk::{
     Fault, IssueSeverity, Login, Material, PreflightIssue, Probe, Provider,
     bundle::{Bundle, fields},
 };
 use secrecy::ExposeSecret as _;
 use serde_json::{Map, Value};
+use text::placeholder::quoted_for_url;
 
 use super::Tools;
 use crate::{

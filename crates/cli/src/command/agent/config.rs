@@ -6,30 +6,29 @@ use std::{
     time::Duration,
 };
 
-use api::document::Span;
-use model::placeholder;
+use agent::{
+    Format,
+    config::{CHECK_WITHIN, Config, Credential, Receiver, Target, Tell, UnitAction},
+    host_name,
+    write::Access,
+};
+use api::{document::Span, placeholder};
 use nix::{
     sys::signal::Signal,
     unistd::{Group, User},
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use server::text;
 
-use super::{render::Format, write::Access};
 use crate::{
-    exit::CommandError,
+    exit::{APPLICATIONS_PAGE as PAGE, CommandError},
     resource::{
         blank_fields::refuse_blank_fields,
         document::{Words, parse_one},
     },
-    settings::Flags,
+    settings::{Cluster, Flags},
 };
 
-pub const PAGE: &str = "see `revolve help applications`";
-/// Default timeout of a check.
-pub const CHECK_WITHIN: Duration = Duration::from_secs(30);
-/// Default grace period of an application without a check.
-pub const GRACE: Duration = Duration::from_secs(10);
 const MODE: u32 = 0o600;
 
 #[derive(Debug, thiserror::Error)]
@@ -42,61 +41,6 @@ pub enum InvalidSettingError {
     UnknownSignal { name: String },
 }
 
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The name under which this consumer instance acknowledges.
-    pub instance: String,
-    /// The directory that holds the feed cursor.
-    pub state: PathBuf,
-    pub credentials: Vec<Credential>,
-}
-
-#[derive(Clone, Debug)]
-pub struct Credential {
-    pub name: String,
-    pub files: Vec<Target>,
-    pub tell: Tell,
-    /// The program that must succeed before the new value counts as in use; may be empty.
-    pub check: Vec<String>,
-    pub check_within: Duration,
-    /// Without a check: how long the application may use the old value after it is notified.
-    /// `None` if it is not configured, which means [`GRACE`].
-    pub grace: Option<Duration>,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub struct Target {
-    pub path: PathBuf,
-    pub format: Format,
-    /// The text with placeholders, for [`Format::Template`].
-    pub template: String,
-    #[serde(skip)]
-    pub access: Access,
-}
-
-/// How to notify the application of a new value.
-#[derive(Clone, Debug)]
-pub enum Tell {
-    Nobody,
-    Signal { to: Receiver, signal: Signal },
-    Program(Vec<String>),
-    Systemd { unit: String, action: UnitAction },
-}
-
-#[derive(Clone, Debug)]
-pub enum Receiver {
-    PidFile(PathBuf),
-    /// The name of a running process.
-    Process(String),
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum UnitAction {
-    Reload,
-    Restart,
-}
-
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct ConfigFile {
@@ -105,36 +49,6 @@ struct ConfigFile {
     instance: Option<String>,
     state: PathBuf,
     credentials: Vec<WrittenCredential>,
-}
-
-/// Connection settings. Flags override them.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub struct Cluster {
-    #[serde(default)]
-    addr: Vec<String>,
-    token_file: Option<PathBuf>,
-    cacert: Option<PathBuf>,
-    client_cert: Option<PathBuf>,
-    client_key: Option<PathBuf>,
-}
-
-impl Cluster {
-    /// Fills in the settings that are missing from `flags`. Paths are relative to `dir`.
-    pub fn fill(self, flags: &mut Flags, dir: &Path) {
-        if flags.addr.is_empty() {
-            flags.addr = self.addr;
-        }
-        let paths = [
-            (&mut flags.token_file, self.token_file),
-            (&mut flags.cacert, self.cacert),
-            (&mut flags.client_cert, self.client_cert),
-            (&mut flags.client_key, self.client_key),
-        ];
-        for (flag, configured) in paths {
-            *flag = flag.take().or_else(|| configured.map(|path| dir.join(path)));
-        }
-    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -227,15 +141,6 @@ pub fn check(
     }
     let instance = instance.map_or_else(host_name, Ok)?;
     Ok(Config { instance, state: dir.join(state), credentials })
-}
-
-/// Returns the hostname, which is the pod name in Kubernetes.
-pub fn host_name() -> Result<String, CommandError> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    match name.trim() {
-        "" => Err(CommandError::usage("failed to determine the hostname", "set `instance`")),
-        name => Ok(name.to_owned()),
-    }
 }
 
 fn read_credential(raw: WrittenCredential, dir: &Path) -> Result<Credential, CommandError> {

@@ -2,14 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
+use agent::{
+    Format,
+    config::{Config, UnitAction},
+};
 use api::document::Span;
 use clap::{Args, builder::NonEmptyStringValueParser};
 
-use super::config::{
-    self, Config, PAGE, UnitAction, WrittenCredential, WrittenFile, WrittenSignal, WrittenUnit,
+use super::config::{self, WrittenCredential, WrittenFile, WrittenSignal, WrittenUnit};
+use crate::{
+    exit::{APPLICATIONS_PAGE as PAGE, CommandError},
+    settings::Flags,
 };
-use super::render::Format;
-use crate::{exit::CommandError, settings::Flags};
 
 /// The agent's command-line settings.
 #[derive(Debug, Args)]

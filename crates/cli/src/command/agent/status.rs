@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use agent::state::{self, Step};
 use api::document::Timestamp;
 use model::time::{Span, Time};
 use serde::Serialize;
 
-use super::state::{self, Step};
 use crate::{
     exit::{CommandError, Exit, Outcome},
     output::{Cell, Output, Screen, Show, Tone, when},

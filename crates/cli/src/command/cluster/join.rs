@@ -22,9 +22,10 @@ use super::{
 };
 use crate::{
     app::App,
+    environment::variable,
     exit::{CommandError, Exit, Outcome},
     output,
-    settings::{read_secret, variable},
+    settings::read_secret,
 };
 
 /// Name of the data directory inside the node's directory.

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{exit::CommandError, settings::variable};
+use crate::{environment::variable, exit::CommandError};
 
 /// Where the systemd unit expects the configuration.
 pub const FOLDER: &str = "/etc/revolve";

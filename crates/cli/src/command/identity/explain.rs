@@ -16,9 +16,9 @@ use server::claims::{Claims, Comparison, Validity};
 
 use crate::{
     app::App,
-    command::list,
     exit::{CommandError, Exit, Outcome},
     output::{Cell, Output, Screen, Show, Tone, in_line, when},
+    query,
 };
 
 /// Nodes reject requests that are larger than this.
@@ -48,7 +48,7 @@ struct Candidate {
 
 pub async fn run(app: &App, token: &Path, only: Option<&str>) -> Outcome {
     let claims = read(app, token)?;
-    let all = list::all(&app.client()?, Kind::Identity).await?.into_iter();
+    let all = query::all(&app.client()?, Kind::Identity).await?.into_iter();
     let identity =
         |it: v1::Resource| if let Some(v1::resource::Kind::Identity(it)) = it.kind { Some(it) } else { None };
     let mut identities: Vec<_> = all.filter_map(identity).filter(takes_tokens).collect();

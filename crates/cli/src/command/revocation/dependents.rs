@@ -6,7 +6,7 @@ use api::{
 };
 use client::Client;
 
-use crate::{app::App, command::list, confirm::can_ask, exit::CommandError};
+use crate::{app::App, confirm::can_ask, exit::CommandError, query};
 
 /// Maximum number of credentials to list.
 const SHOWN: usize = 20;
@@ -32,7 +32,7 @@ async fn ask(
     is_revoked: impl Fn(&v1::Credential) -> bool,
 ) -> Result<Vec<String>, CommandError> {
     let (credentials, consumers) =
-        tokio::try_join!(list::all(client, Kind::Credential), list::all(client, Kind::Consumer))?;
+        tokio::try_join!(query::all(client, Kind::Credential), query::all(client, Kind::Consumer))?;
     let consumers: Vec<_> = consumers
         .into_iter()
         .filter_map(|row| if let Some(Message::Consumer(it)) = row.kind { Some(it) } else { None })

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use agent::variable;
 use api::{
     document::Span,
     resource::ResourceMessage as _,
@@ -9,7 +10,7 @@ use api::{
 };
 use serde::Serialize;
 
-use crate::{agent::variable, command::resource::unknown_answer, exit::CommandError};
+use crate::{exit::CommandError, query::unknown_answer};
 
 /// Label on the resources that a split creates. Its value is the name of the shared credential.
 const SPLIT_FROM: &str = "split-from";

@@ -1,0 +1,77 @@
+//! The agent's configuration.
+
+use std::{path::PathBuf, time::Duration};
+
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+
+use crate::{render::Format, write::Access};
+
+/// Default timeout of a check.
+pub const CHECK_WITHIN: Duration = Duration::from_secs(30);
+/// Default grace period of an application without a check.
+pub const GRACE: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The name under which this consumer instance acknowledges.
+    pub instance: String,
+    /// The directory that holds the feed cursor.
+    pub state: PathBuf,
+    pub credentials: Vec<Credential>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Credential {
+    pub name: String,
+    pub files: Vec<Target>,
+    pub tell: Tell,
+    /// The program that must succeed before the new value counts as in use; may be empty.
+    pub check: Vec<String>,
+    pub check_within: Duration,
+    /// Without a check: how long the application may use the old value after it is notified.
+    /// `None` if it is not configured, which means [`GRACE`].
+    pub grace: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Target {
+    pub path: PathBuf,
+    pub format: Format,
+    /// The text with placeholders, for [`Format::Template`].
+    pub template: String,
+    #[serde(skip)]
+    pub access: Access,
+}
+
+/// How to notify the application of a new value.
+#[derive(Clone, Debug)]
+pub enum Tell {
+    Nobody,
+    Signal { to: Receiver, signal: Signal },
+    Program(Vec<String>),
+    Systemd { unit: String, action: UnitAction },
+}
+
+#[derive(Clone, Debug)]
+pub enum Receiver {
+    PidFile(PathBuf),
+    /// The name of a running process.
+    Process(String),
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum UnitAction {
+    Reload,
+    Restart,
+}
+
+/// Warns that an acknowledgement will only prove that a file was written. Setting a grace period marks that as intended.
+pub(crate) fn warn_unnotified(credential: &str, fix: &str) {
+    tracing::warn!(
+        credential,
+        "the application is not notified of new values, and its old login may be retired {GRACE:?} after its files change; \
+         {fix}, or set a grace period if it rereads the files by itself"
+    );
+}

@@ -1,0 +1,24 @@
+//! The connection to the cluster, which the caller provides.
+
+use std::path::Path;
+
+use client::{Client, ClientCertificate};
+
+use crate::AgentError;
+
+/// Provides the connection to the cluster. Tokens and certificates are replaced while the agent runs, so each call
+/// must read them again, and prefer a certificate file's [`crate::certificates::replacement_of`] if it exists.
+pub trait Connector {
+    fn connect(&self) -> Result<Client, AgentError>;
+
+    fn addresses(&self) -> &[String];
+
+    /// The trusted CA certificates in PEM format.
+    fn ca(&self) -> Result<Option<String>, AgentError>;
+
+    fn ca_file(&self) -> Option<&Path>;
+
+    fn client_certificate(&self) -> Result<Option<ClientCertificate>, AgentError>;
+
+    fn client_certificate_file(&self) -> Option<&Path>;
+}

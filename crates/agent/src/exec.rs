@@ -1,0 +1,152 @@
+//! Runs a program with credentials in its environment or in files, either as a service or once as a job.
+
+mod files;
+mod instance;
+mod sink;
+
+use std::{convert::Infallible, path::PathBuf, time::Duration};
+
+use tokio::sync::mpsc;
+
+pub use self::sink::OnRotation;
+use self::{
+    files::FieldFiles,
+    instance::InstanceName,
+    sink::{ProgramSink, ValueDelivery},
+};
+use crate::{
+    AgentError, Connector,
+    child::{ChildRequest, Order, Program, Supervisor, supervise},
+    config::{GRACE, warn_unnotified},
+    error::SinkError,
+    follow::{Follower, Identity},
+    job,
+    mapping::EnvMapping,
+    value_sink::ValueSink as _,
+};
+
+/// How long to wait for the cluster at startup.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// How a program receives its credentials.
+pub struct ExecConfig {
+    pub credentials: Vec<String>,
+    pub on_rotation: OnRotation,
+    /// If set, the fields are written to files in this directory, and the variables hold their paths.
+    pub files: Option<PathBuf>,
+    pub mappings: Vec<EnvMapping>,
+    /// The program that must succeed before a new value is acknowledged.
+    pub check: Option<String>,
+    /// Without a check: how long the program takes to be ready. `None` means [`GRACE`].
+    pub grace: Option<Duration>,
+}
+
+/// Runs the program across rotations and returns its exit code. With a `consumer`, acknowledges each value and reports
+/// the program's exit to the cluster. `instance` defaults to the hostname.
+pub async fn run_service(
+    connector: &impl Connector,
+    config: ExecConfig,
+    program: &Program,
+    consumer: Option<String>,
+    instance: Option<String>,
+) -> Result<u8, AgentError> {
+    if config.on_rotation == OnRotation::Nothing
+        && consumer.is_some()
+        && config.check.is_none()
+        && config.grace.is_none()
+    {
+        warn_unnotified(&config.credentials.join(", "), "use `--on-rotation signal NAME` or `--check`");
+    }
+    let (sink, mut requests) = create_sink(config)?;
+    let instance = match (instance, &consumer) {
+        (None, Some(consumer)) => {
+            InstanceName::reserve(&(connector.addresses(), consumer, sink.credentials()))?
+        }
+        (name, _) => InstanceName::given(name.unwrap_or_default()),
+    };
+    let identity = Identity {
+        instance: instance.name.clone(),
+        acknowledges: consumer.is_some(),
+        consumer,
+        patience: Some(PATIENCE),
+    };
+    let mut follower = Follower::new(sink, identity, 0, 0);
+    let connect = || connector.connect();
+    let mut supervisor = Supervisor::new(program)?;
+    let outcome = tokio::select! {
+        exit = supervisor.run(&mut requests) => exit,
+        Err(error) = follower.run(connect) => Err(error),
+    };
+    let failure = match &outcome {
+        Ok(exit) => exit.failure.clone(),
+        // An invalid command line is not the fault of the credential version.
+        Err(error) => supervisor.has_started().then(|| error.chain()),
+    };
+    match failure {
+        // The next instance must not get its turn while the remaining processes are being stopped.
+        Some(detail) => tokio::join!(follower.report_crash(connect, &detail), supervisor.stop()).1?,
+        None => follower.leave(connect).await,
+    }
+    Ok(outcome?.code)
+}
+
+/// Runs the program once with the current values and returns its exit code. Only a revocation stops it. `warn`
+/// receives a message for each job that could not be ended.
+pub async fn run_job(
+    connector: &impl Connector,
+    config: ExecConfig,
+    program: &Program,
+    name: &str,
+    ttl: Option<Duration>,
+    warn: fn(&str),
+) -> Result<u8, AgentError> {
+    let (sink, requests) = create_sink(config)?;
+    let mut run = job::Run::new(connector, name, ttl);
+    let result = run_until_revoked(&mut run, sink, supervise(program, requests)).await;
+    run.end(warn).await;
+    result
+}
+
+fn create_sink(config: ExecConfig) -> Result<(ProgramSink, mpsc::Receiver<ChildRequest>), AgentError> {
+    let ExecConfig { mut credentials, on_rotation, files, mappings, check, grace } = config;
+    // Duplicates would make the sink wait for more values than will arrive.
+    credentials.sort();
+    credentials.dedup();
+    let (sender, requests) = mpsc::channel(1);
+    let delivery = ValueDelivery {
+        files: files.map(|dir| FieldFiles::make(&dir, &credentials)).transpose()?,
+        credentials,
+        on_rotation,
+        mappings,
+        check: check.into_iter().collect(),
+        grace: grace.unwrap_or(GRACE),
+    };
+    Ok((ProgramSink::new(delivery, sender), requests))
+}
+
+async fn run_until_revoked(
+    run: &mut job::Run<'_, impl Connector>,
+    mut sink: ProgramSink,
+    program: impl Future<Output = Result<u8, AgentError>>,
+) -> Result<u8, AgentError> {
+    let values = run.start(&sink.credentials()).await?;
+    sink.stage(&values.iter().collect::<Vec<_>>()).await?;
+    let start_and_watch = async {
+        let start = async {
+            for value in &values {
+                sink.give(value).await?;
+            }
+            std::future::pending::<Result<Infallible, SinkError>>().await
+        };
+        let revoked = tokio::select! {
+            Err(error) = start => return Err(error),
+            revoked = run.until_revoked() => revoked,
+        };
+        sink.order(Order::Stop).await.map(|()| revoked)
+    };
+    tokio::select! {
+        biased;
+        code = program => code,
+        revoked = start_and_watch => Err(revoked?),
+    }
+}

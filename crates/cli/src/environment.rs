@@ -1,0 +1,8 @@
+//! Reads environment variables.
+
+use std::env;
+
+/// An environment variable that is set and not empty.
+pub fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}

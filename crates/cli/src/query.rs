@@ -1,0 +1,28 @@
+//! Queries that commands and reports share.
+
+use api::{
+    resource::Kind,
+    v1::{self, ListResourcesRequest},
+};
+use client::{Client, Error};
+
+use crate::exit::CommandError;
+
+/// Lists all resources of a kind.
+pub async fn all(client: &Client, kind: Kind) -> Result<Vec<v1::Resource>, CommandError> {
+    let (mut found, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let kind = v1::ResourceKind::from(kind).into();
+        let page = client.resources(ListResourcesRequest { kind, page_size: 0, page_token }).await?;
+        found.extend(page.resources);
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(found);
+        }
+    }
+}
+
+/// The error for a response that this version of the CLI cannot interpret.
+pub fn unknown_answer() -> Error {
+    Error::Failed { message: "the response is empty or comes from a newer version".to_owned() }
+}
