@@ -1,0 +1,327 @@
+//! Supervises the child of `revolve exec`: starts it, stops it and forwards signals to it.
+
+use std::{
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    os::unix::process::ExitStatusExt as _,
+    process::ExitStatus,
+    time::Duration,
+};
+
+use futures::future::select_all;
+use nix::{sys::signal::Signal, unistd::Pid};
+use secrecy::{ExposeSecret as _, SecretString};
+use tokio::{
+    process::{Child, Command},
+    signal::unix::SignalKind,
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+
+use super::process_group::{self, ProcessGroup};
+use crate::{AgentError, SupervisorError};
+
+/// Default of [`Program::kill_after`].
+const KILL_AFTER: Duration = Duration::from_secs(30);
+/// How long to wait for killed processes. Without a limit, a zombie that is never reaped would block forever.
+const KILLED_WITHIN: Duration = Duration::from_secs(5);
+/// A program that survives Ctrl-C this long has handled it, as `psql` does, so rotations restart it again.
+const INTERRUPT_HANDLED_AFTER: Duration = Duration::from_secs(30);
+/// Polling is needed because only our own children notify us when they exit.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A program that cannot use a value usually exits immediately, so one that runs this long counts as started.
+const STARTED_AFTER: Duration = Duration::from_secs(1);
+/// Signals forwarded to the child.
+const HANDED_ON: [Signal; 7] = [
+    Signal::SIGTERM,
+    Signal::SIGINT,
+    Signal::SIGQUIT,
+    Signal::SIGHUP,
+    Signal::SIGUSR1,
+    Signal::SIGUSR2,
+    Signal::SIGWINCH,
+];
+/// Signals after which the child is not restarted.
+const LAST: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
+
+pub struct Program {
+    /// The program and its arguments.
+    pub words: Vec<OsString>,
+    /// How long its processes may take to exit after SIGTERM. If unset, only stops that `exec` initiates have a
+    /// timeout, and the caller of `exec` decides how long a shutdown may take.
+    pub kill_after: Option<Duration>,
+}
+
+pub struct ProgramExit {
+    /// A shell-style exit code.
+    pub code: u8,
+    /// Describes the failure. `None` if the program succeeded or was asked to shut down.
+    pub failure: Option<String>,
+}
+
+pub enum Order {
+    /// Stop the child if it runs, then start it with these variables.
+    Start(Vec<(String, SecretString)>),
+    Signal(Signal),
+    Stop,
+}
+
+pub type ChildRequest = (Order, oneshot::Sender<()>);
+
+struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
+
+impl Signals {
+    fn new() -> io::Result<Self> {
+        let listen =
+            |signal: Signal| Ok((signal, tokio::signal::unix::signal(SignalKind::from_raw(signal as i32))?));
+        HANDED_ON.into_iter().chain([Signal::SIGCHLD]).map(listen).collect::<io::Result<_>>().map(Self)
+    }
+
+    async fn next(&mut self) -> Signal {
+        let received = self.0.iter_mut().map(|(signal, stream)| {
+            Box::pin(async move {
+                stream.recv().await;
+                *signal
+            })
+        });
+        select_all(received).await.0
+    }
+}
+
+pub struct Supervisor<'a> {
+    program: &'a Program,
+    signals: Signals,
+    child: Option<Child>,
+    /// `None` once all of the program's processes have exited.
+    group: Option<ProcessGroup>,
+    has_started: bool,
+    /// The shutdown signal, once received.
+    last: Option<Signal>,
+    /// When the program should have reacted to that signal.
+    shutdown_deadline: Option<Instant>,
+}
+
+/// Runs the program until it exits or this process gets a shutdown signal, then stops its remaining processes.
+/// Returns its exit code.
+pub async fn supervise(
+    program: &Program,
+    mut requests: mpsc::Receiver<ChildRequest>,
+) -> Result<u8, AgentError> {
+    let mut supervisor = Supervisor::new(program)?;
+    let exit = supervisor.run(&mut requests).await;
+    supervisor.stop().await?;
+    Ok(exit?.code)
+}
+
+impl<'a> Supervisor<'a> {
+    pub fn new(program: &'a Program) -> Result<Self, SupervisorError> {
+        let signals = Signals::new().map_err(SupervisorError::Signals)?;
+        process_group::adopt_orphans();
+        Ok(Self {
+            program,
+            signals,
+            child: None,
+            group: None,
+            has_started: false,
+            last: None,
+            shutdown_deadline: None,
+        })
+    }
+
+    pub const fn has_started(&self) -> bool {
+        self.has_started
+    }
+
+    /// Handles requests until the program exits or this process gets a shutdown signal. Returns immediately after a
+    /// failure, so that the caller can report it. The caller must then call [`Self::stop`].
+    pub async fn run(
+        &mut self,
+        requests: &mut mpsc::Receiver<ChildRequest>,
+    ) -> Result<ProgramExit, AgentError> {
+        let mut starting: Option<(Instant, oneshot::Sender<()>)> = None;
+        loop {
+            let started_at = starting.as_ref().map(|(at, _)| *at);
+            tokio::select! {
+                status = ended(&mut self.child) => return Ok(self.finish(status?).await?),
+                signal = self.signals.next() => self.hand_on(signal),
+                () = sleep_until_some(self.shutdown_deadline) => self.end_shutdown(),
+                () = sleep_until_some(started_at) => {
+                    if let Some((_, done)) = starting.take() {
+                        // The sender may have moved on to a newer request.
+                        let _ = done.send(());
+                    }
+                }
+                Some((action, done)) = requests.recv() => {
+                    starting = None;
+                    match action {
+                        Order::Start(variables) => {
+                            self.stop().await?;
+                            if self.last.is_none() {
+                                self.start(&variables)?;
+                                starting = Some((Instant::now() + STARTED_AFTER, done));
+                            }
+                        }
+                        Order::Signal(signal) => {
+                            self.send(signal);
+                            // A program without a handler for the signal exits immediately.
+                            starting = Some((Instant::now() + STARTED_AFTER, done));
+                        }
+                        Order::Stop => {
+                            self.stop().await?;
+                            let _ = done.send(());
+                        }
+                    }
+                }
+            }
+            if let (None, Some(signal)) = (&self.child, self.last) {
+                return Ok(ProgramExit { code: code(ExitStatus::from_raw(signal as i32)), failure: None });
+            }
+        }
+    }
+
+    /// Sends SIGTERM to the program's whole process group and waits for it. A start script usually exits at once,
+    /// while its server still finishes requests and holds its port.
+    pub async fn stop(&mut self) -> Result<(), SupervisorError> {
+        // Many servers treat a second signal as a request to drop in-flight work.
+        if self.last != Some(Signal::SIGTERM) {
+            self.send(Signal::SIGTERM);
+        }
+        let kill_after = self.program.kill_after.unwrap_or(KILL_AFTER);
+        if self.wait_for_exit(kill_after, None).await? {
+            return Ok(());
+        }
+        tracing::warn!("the program did not exit within {kill_after:?}; killing it");
+        if !self.wait_for_exit(KILLED_WITHIN, Some(Signal::SIGKILL)).await? {
+            tracing::warn!("some processes of the program still exist after SIGKILL");
+            (self.child, self.group) = (None, None);
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, variables: &[(String, SecretString)]) -> Result<(), AgentError> {
+        let [program, arguments @ ..] = self.program.words.as_slice() else {
+            return Err(AgentError::NoProgram);
+        };
+        let mut command = Command::new(program);
+        // The child gets its values, but not the token that could read others.
+        command.args(arguments).env_remove("REVOLVE_TOKEN");
+        command.envs(variables.iter().map(|(name, text)| (name, text.expose_secret())));
+        // Only the foreground process group may read from a terminal, so the program stays in ours.
+        let shared_group = io::stdin().is_terminal().then(ProcessGroup::shared);
+        if shared_group.is_none() {
+            command.process_group(0);
+        }
+        let child = command.spawn().map_err(|error| AgentError::Spawn { program: program.clone(), error })?;
+        self.group = shared_group.or_else(|| pid_of(&child).map(ProcessGroup::Own));
+        (self.child, self.has_started) = (Some(child), true);
+        Ok(())
+    }
+
+    async fn finish(&mut self, status: ExitStatus) -> Result<ProgramExit, SupervisorError> {
+        // Terminals and systemd signal the program and this process together, and the program may have reacted first.
+        let deadline = Instant::now() + POLL_INTERVAL;
+        while let Ok(signal) = timeout_at(deadline, self.signals.next()).await {
+            self.hand_on(signal);
+        }
+        let has_failed = !status.success() && self.last.is_none();
+        if !has_failed {
+            self.stop().await?;
+        }
+        Ok(ProgramExit {
+            code: code(status),
+            failure: has_failed.then(|| format!("the program failed with {status}")),
+        })
+    }
+
+    /// Handles a program that is still running at the shutdown deadline.
+    fn end_shutdown(&mut self) {
+        self.shutdown_deadline = None;
+        if self.last.is_some_and(is_from_terminal) {
+            self.last = None;
+        } else {
+            tracing::warn!("the program did not exit in time; killing it");
+            self.send(Signal::SIGKILL);
+        }
+    }
+
+    /// Forwards signals until every process has exited. Returns `false` if `limit` elapses first.
+    /// `repeated` is sent at every poll, so that it also reaches newly forked processes.
+    async fn wait_for_exit(
+        &mut self,
+        limit: Duration,
+        repeated: Option<Signal>,
+    ) -> Result<bool, SupervisorError> {
+        let deadline = Instant::now() + limit;
+        loop {
+            if let Some(signal) = repeated {
+                self.send(signal);
+            }
+            if let Some(child) = &mut self.child
+                && child.try_wait().map_err(SupervisorError::Wait)?.is_some()
+            {
+                self.child = None;
+            }
+            if self.child.is_none() {
+                self.group = self.group.take().filter(ProcessGroup::has_processes);
+            }
+            let has_exited = self.child.is_none() && self.group.is_none();
+            if has_exited || Instant::now() >= deadline {
+                return Ok(has_exited);
+            }
+            if let Ok(signal) = timeout(POLL_INTERVAL, self.signals.next()).await {
+                self.hand_on(signal);
+            }
+        }
+    }
+
+    fn send(&self, signal: Signal) {
+        if let Some(group) = &self.group {
+            group.signal(signal, self.child.as_ref().and_then(pid_of));
+        }
+    }
+
+    fn hand_on(&mut self, signal: Signal) {
+        if signal == Signal::SIGCHLD {
+            return process_group::reap_orphans(self.child.as_ref().and_then(pid_of));
+        }
+        if LAST.contains(&signal) {
+            let limit = if is_from_terminal(signal) {
+                Some(INTERRUPT_HANDLED_AFTER)
+            } else {
+                self.program.kill_after
+            };
+            (self.last, self.shutdown_deadline) = (Some(signal), limit.map(|limit| Instant::now() + limit));
+        }
+        if !is_from_terminal(signal) {
+            self.send(signal);
+        }
+    }
+}
+
+/// Whether the signal came from the terminal, in which case the program has received it too.
+fn is_from_terminal(signal: Signal) -> bool {
+    matches!(signal, Signal::SIGINT | Signal::SIGQUIT | Signal::SIGWINCH) && io::stdin().is_terminal()
+}
+
+fn pid_of(child: &Child) -> Option<Pid> {
+    child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw)
+}
+
+async fn sleep_until_some(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn ended(child: &mut Option<Child>) -> Result<ExitStatus, SupervisorError> {
+    match child {
+        Some(child) => child.wait().await.map_err(SupervisorError::Wait),
+        None => std::future::pending().await,
+    }
+}
+
+fn code(status: ExitStatus) -> u8 {
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+    u8::try_from(code).unwrap_or(1)
+}

@@ -1,0 +1,343 @@
+//! Passes values to the program of `revolve exec`: starts, restarts or signals it, and runs its check.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use nix::sys::signal::Signal;
+use secrecy::{ExposeSecret as _, SecretString};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
+
+use super::files::FieldFiles;
+use crate::{
+    AgentError,
+    child::{ChildRequest, Order},
+    config::CHECK_WITHIN,
+    error::SinkError,
+    mapping::{EnvMapping, MappingError},
+    program,
+    value::{FieldError, Value, variable},
+    value_sink::{InstalledValue, ValueSink},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnRotation {
+    Restart,
+    Signal(Signal),
+    Nothing,
+}
+
+/// How the program receives its values.
+pub struct ValueDelivery {
+    pub credentials: Vec<String>,
+    pub on_rotation: OnRotation,
+    pub files: Option<FieldFiles>,
+    pub mappings: Vec<EnvMapping>,
+    pub check: Vec<String>,
+    pub grace: Duration,
+}
+
+pub struct ProgramSink {
+    delivery: ValueDelivery,
+    orders: mpsc::Sender<ChildRequest>,
+    values: BTreeMap<String, Value>,
+    is_running: bool,
+    /// The values that the program has received. Empty while a request to the supervisor is in flight.
+    given: BTreeMap<String, Value>,
+    in_use: BTreeMap<String, u32>,
+    /// When the grace period ends.
+    ready_at: Option<Instant>,
+}
+
+impl ProgramSink {
+    pub const fn new(delivery: ValueDelivery, orders: mpsc::Sender<ChildRequest>) -> Self {
+        Self {
+            delivery,
+            orders,
+            values: BTreeMap::new(),
+            is_running: false,
+            given: BTreeMap::new(),
+            in_use: BTreeMap::new(),
+            ready_at: None,
+        }
+    }
+
+    pub async fn give(&mut self, value: &Value) -> Result<(), SinkError> {
+        self.in_use.remove(&value.credential);
+        self.values.insert(value.credential.clone(), value.clone());
+        self.write_files()?;
+        if !self.is_complete() {
+            return Ok(());
+        }
+        if !self.has_all_values() {
+            self.hand_over().await?;
+        }
+        if !self.delivery.check.is_empty() {
+            let hook_env = program::hook_env(&value.credential, &value.version.to_string());
+            let checked = program::check(&self.delivery.check, &hook_env, CHECK_WITHIN).await;
+            // The program's output may quote any of its credentials.
+            checked.map_err(|error| self.values.values().fold(SinkError::Check(error), SinkError::redact))?;
+        }
+        self.in_use = self.values.values().map(|value| (value.credential.clone(), value.version)).collect();
+        Ok(())
+    }
+
+    /// Sends `action` to the supervisor and waits for it to complete. If the program exits instead, so does this
+    /// process.
+    pub async fn order(&self, action: Order) -> Result<(), SinkError> {
+        let (done, completed) = oneshot::channel();
+        self.orders.send((action, done)).await.map_err(|_| SinkError::ProgramExited)?;
+        completed.await.map_err(|_| SinkError::ProgramExited)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.values.len() == self.delivery.credentials.len()
+    }
+
+    /// Whether the program already runs with these values. A version may be delivered twice, or equal another one.
+    fn has_all_values(&self) -> bool {
+        let is_delivered = |(name, value): (&String, &Value)| {
+            self.given.get(name).is_some_and(|delivered| delivered.is_same_as(value))
+        };
+        self.is_running && self.values.iter().all(is_delivered)
+    }
+
+    /// Starts the program with the values, or signals it.
+    async fn hand_over(&mut self) -> Result<(), SinkError> {
+        let action = match (self.delivery.on_rotation, self.is_running) {
+            (OnRotation::Restart, true) | (_, false) => Some(Order::Start(self.environment()?)),
+            (OnRotation::Signal(signal), true) => Some(Order::Signal(signal)),
+            (OnRotation::Nothing, true) => None,
+        };
+        // Aborting the rotation cancels this future but not the request, so the restored value must be delivered again.
+        self.given.clear();
+        if let Some(action) = action {
+            self.order(action).await?;
+        }
+        self.ready_at = Some(Instant::now() + self.delivery.grace);
+        if std::mem::replace(&mut self.is_running, true) {
+            let versions: Vec<String> = self.values.values().map(|value| format!("{value:?}")).collect();
+            tracing::info!("the program now uses {}", versions.join(", "));
+        }
+        self.given = self.values.clone();
+        Ok(())
+    }
+
+    async fn take_away(&mut self, credential: &str) -> Result<(), SinkError> {
+        if !self.values.contains_key(credential) {
+            return Ok(());
+        }
+        if let Some(files) = &self.delivery.files {
+            files.remove(credential)?;
+        }
+        self.write_computed_files(Some(credential))?;
+        self.given.remove(credential);
+        self.in_use.remove(credential);
+        match self.delivery.on_rotation {
+            OnRotation::Restart => {
+                tracing::warn!(
+                    credential,
+                    "the value was revoked; stopping the program until a new one is available"
+                );
+                self.order(Order::Stop).await?;
+                self.is_running = false;
+            }
+            OnRotation::Signal(signal) => self.order(Order::Signal(signal)).await?,
+            OnRotation::Nothing => {}
+        }
+        self.values.remove(credential);
+        Ok(())
+    }
+
+    fn write_files(&mut self) -> Result<(), SinkError> {
+        if let Some(files) = &self.delivery.files {
+            self.values.values().try_for_each(|value| files.write(value))?;
+        }
+        self.write_computed_files(None)
+    }
+
+    /// Writes the URLs and templates of `--env`, and removes those that need a missing or `revoked` credential.
+    fn write_computed_files(&mut self, revoked: Option<&str>) -> Result<(), SinkError> {
+        let lookup = |name: &str| {
+            let (value, field) = self.find(name)?;
+            if revoked == Some(value.credential.as_str()) {
+                Err(FieldError::Revoked { credential: value.credential.clone() })
+            } else {
+                value.lookup(field)
+            }
+        };
+        let computed = self.delivery.mappings.iter().filter(|mapping| self.plain_field(mapping).is_none());
+        let texts: Vec<_> =
+            computed.map(|mapping| (mapping.variable.clone(), mapping.resolve(lookup).ok())).collect();
+        let Some(files) = &mut self.delivery.files else { return Ok(()) };
+        for (variable, text) in texts {
+            files.write_computed(&variable, text.as_ref().map(SecretString::expose_secret))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the program's variables, which hold either the fields or the paths of their files.
+    fn environment(&self) -> Result<Vec<(String, SecretString)>, MappingError> {
+        let mut variables = Vec::new();
+        for value in self.values.values() {
+            for (field, text) in value.fields() {
+                let name = variable(&value.credential, field);
+                variables.push(match &self.delivery.files {
+                    Some(files) => (name + "_FILE", files.path(&value.credential, field).into()),
+                    None => (name, text.into()),
+                });
+            }
+        }
+        for mapping in &self.delivery.mappings {
+            let text =
+                mapping.resolve(|name| self.find(name).and_then(|(value, field)| value.lookup(field)))?;
+            let file = self.delivery.files.as_ref().map(|files| match self.plain_field(mapping) {
+                Some((value, field)) => files.path(&value.credential, field),
+                None => files.computed_path(&mapping.variable),
+            });
+            variables.push((mapping.variable.clone(), file.map_or(text, Into::into)));
+        }
+        Ok(variables)
+    }
+
+    /// Returns the value and field that a mapping refers to, or `None` if the mapping is computed.
+    fn plain_field<'a>(&'a self, mapping: &'a EnvMapping) -> Option<(&'a Value, &'a str)> {
+        self.find(&mapping.source).ok().filter(|(value, field)| value.field(field).is_ok())
+    }
+
+    /// Resolves `password` or `orders-db.password` to a value and a field name.
+    fn find<'a>(&'a self, field: &'a str) -> Result<(&'a Value, &'a str), FieldError> {
+        let credentials = &self.delivery.credentials;
+        let qualified =
+            |value: &'a Value| Some((value, field.strip_prefix(&value.credential)?.strip_prefix('.')?));
+        let unqualified =
+            || self.values.values().next().filter(|_| credentials.len() == 1).map(|value| (value, field));
+        // Search in reverse, so that `db.eu` matches before `db`.
+        self.values.values().rev().find_map(qualified).or_else(unqualified).ok_or_else(|| {
+            FieldError::Ambiguous { field: field.to_owned(), example_credential: credentials[0].clone() }
+        })
+    }
+}
+
+impl ValueSink for ProgramSink {
+    fn credentials(&self) -> Vec<String> {
+        self.delivery.credentials.clone()
+    }
+
+    fn held(&self, credential: &str) -> Option<InstalledValue> {
+        let version = self.values.get(credential)?.version;
+        Some(InstalledValue { version, is_in_use: self.in_use.get(credential) == Some(&version) })
+    }
+
+    fn is_missing(&self, credential: &str) -> bool {
+        !self.values.contains_key(credential)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.is_running
+    }
+
+    async fn stage(&mut self, values: &[&Value]) -> Result<(), AgentError> {
+        self.values.extend(values.iter().map(|value| (value.credential.clone(), (*value).clone())));
+        if self.is_complete() && !self.is_running {
+            self.environment().map_err(AgentError::Mapping)?;
+            self.write_files()?;
+        }
+        Ok(())
+    }
+
+    async fn take(&mut self, value: &Value) -> Result<(), SinkError> {
+        self.give(value).await
+    }
+
+    async fn lose(&mut self, credential: &str) -> Result<(), SinkError> {
+        self.take_away(credential).await
+    }
+
+    fn interrupts(&self, _: &str) -> bool {
+        self.is_running && self.delivery.on_rotation == OnRotation::Restart
+    }
+
+    fn grace(&self, _: &str) -> Duration {
+        let ready_at = self.ready_at.filter(|_| self.delivery.check.is_empty());
+        ready_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
+    }
+
+    fn note_place(&mut self, _: u64, _: u64) {}
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::task::JoinHandle;
+
+    use super::*;
+    use crate::{config::GRACE, value::tests::version};
+
+    /// Returns a sink, and a task that yields the `URL` variable of each start once the sink is dropped.
+    fn start(files: Option<FieldFiles>) -> (ProgramSink, JoinHandle<Vec<String>>) {
+        let (sender, mut requests) = mpsc::channel::<ChildRequest>(1);
+        let delivery = ValueDelivery {
+            credentials: vec!["orders-db".into()],
+            on_rotation: OnRotation::Restart,
+            files,
+            mappings: vec!["URL={{url}}/shop".parse().unwrap()],
+            check: Vec::new(),
+            grace: GRACE,
+        };
+        let program = tokio::spawn(async move {
+            let mut urls = Vec::new();
+            while let Some((action, done)) = requests.recv().await {
+                if let Order::Start(variables) = action {
+                    urls.push(variables.last().unwrap().1.expose_secret().to_owned());
+                }
+                // The sink may have been cancelled.
+                let _ = done.send(());
+            }
+            urls
+        });
+        (ProgramSink::new(delivery, sender), program)
+    }
+
+    fn url(password: &str) -> String {
+        format!("postgresql://app_a:{password}@db.example:5432/shop")
+    }
+
+    #[tokio::test]
+    async fn the_program_is_restarted_only_for_another_value() {
+        let (mut sink, program) = start(None);
+        // After a restore, a version number may be reused with another password.
+        for (number, password) in [(1, "one"), (1, "one"), (2, "one"), (2, "two")] {
+            sink.take(&version(number, password)).await.unwrap();
+            assert_eq!(sink.held("orders-db"), Some(InstalledValue { version: number, is_in_use: true }));
+        }
+        assert!(!sink.grace("orders-db").is_zero());
+        drop(sink);
+        assert_eq!(program.await.unwrap(), ["one", "two"].map(url));
+    }
+
+    #[tokio::test]
+    async fn an_abort_during_the_restart_brings_the_old_value_back() {
+        let (mut sink, program) = start(None);
+        sink.take(&version(1, "one")).await.unwrap();
+        assert!(sink.take(&version(2, "two")).now_or_never().is_none());
+        sink.take(&version(1, "one")).await.unwrap();
+        drop(sink);
+        assert_eq!(program.await.unwrap(), ["one", "two", "one"].map(url));
+    }
+
+    #[tokio::test]
+    async fn revocation_removes_template_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = FieldFiles::make(dir.path(), &["orders-db".into()]).unwrap();
+        let path = files.computed_path("URL");
+        let (mut sink, program) = start(Some(files));
+        sink.take(&version(1, "one")).await.unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), url("one"));
+        sink.lose("orders-db").await.unwrap();
+        assert!(!std::fs::exists(&path).unwrap());
+        drop(sink);
+        assert_eq!(program.await.unwrap(), [path]);
+    }
+}

@@ -1,0 +1,42 @@
+//! Fetches a value from the cluster, and explains token errors.
+
+use std::time::Duration;
+
+use client::{Client, Error, v1::GetSecretRequest};
+use tokio::time::timeout;
+
+use super::value::Value;
+use crate::AgentError;
+
+pub enum FetchResult {
+    Value(Value),
+    /// No valid version exists.
+    None,
+    Away(Error),
+}
+
+/// Rewrites token errors with a hint that only the client can give.
+pub fn explain(error: AgentError, consumer: Option<&str>) -> AgentError {
+    // A consumer's token may only follow that consumer's feed.
+    if let (AgentError::Client(Error::PermissionDenied(refused)), Some(consumer)) = (&error, consumer)
+        && refused.message.contains("feed.")
+    {
+        return AgentError::WrongConsumer { consumer: consumer.to_owned() };
+    }
+    if let AgentError::Client(Error::Refused(refused)) = &error
+        && refused.code == "invalid_request"
+    {
+        return AgentError::NoConsumer;
+    }
+    error
+}
+
+pub async fn fetch(client: &Client, credential: &str, limit: Duration) -> FetchResult {
+    let request = GetSecretRequest { credential: credential.to_owned() };
+    match timeout(limit, client.get_secret(request)).await {
+        Ok(Ok(response)) => FetchResult::Value(Value::new(credential, response)),
+        Ok(Err(Error::Refused(refused))) if refused.code == "no_secret" => FetchResult::None,
+        Ok(Err(error)) => FetchResult::Away(error),
+        Err(_) => FetchResult::Away(Error::Unknown { message: format!("no response within {limit:?}") }),
+    }
+}

@@ -1,0 +1,158 @@
+//! Reports acknowledgements, failures and clean shutdowns to the cluster. Timing matters, because the old login may
+//! be retired as soon as every instance has acknowledged the new one.
+
+use std::time::Duration;
+
+use client::{Client, Error, ReceiptStage, SubscribeOptions};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Follower, ValueSink};
+use crate::{
+    AgentError,
+    limits::{ACK_RANGES, TEXT_BYTES},
+    pending::PendingWork,
+};
+
+/// A crash within this time after the acknowledgement is still blamed on the new version.
+const PROBATION: Duration = Duration::from_secs(60);
+/// How long to wait for the cluster when exiting. Failure reports wait long enough to outlast an election.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
+const FAILURE_RETRY: Duration = Duration::from_millis(250);
+
+/// The event that made a version the current one.
+pub(super) struct Announcement {
+    pub version: u32,
+    /// The event's revision, or the range that a snapshot has replaced.
+    pub revisions: (u64, u64),
+    pub acknowledged_at: Option<Instant>,
+}
+
+impl Announcement {
+    pub(super) const fn new(version: u32, revisions: (u64, u64)) -> Self {
+        Self { version, revisions, acknowledged_at: None }
+    }
+}
+
+impl<H: ValueSink> Follower<H> {
+    /// Reports a clean shutdown, after `run` was dropped. An instance that has reported a failure stays registered,
+    /// so that the rollout remains halted.
+    pub async fn leave(&self, connect: impl Fn() -> Result<Client, AgentError>) {
+        let has_failed =
+            |pending: &PendingWork| pending.acknowledged_failure.is_some() && !pending.revisions.is_empty();
+        let is_counted = self.identity.acknowledges && self.has_watched && !self.identity.instance.is_empty();
+        if !is_counted || self.credentials.values().any(has_failed) {
+            return;
+        }
+        let request = async { Ok(connect()?.leave_as(&self.identity.instance).await?) };
+        send_before_exit("the shutdown", LEAVE_TIMEOUT, request).await;
+    }
+
+    /// Reports that the application crashed, if it recently switched to a new version. This halts the rollout.
+    pub async fn report_crash(&self, connect: impl Fn() -> Result<Client, AgentError>, detail: &str) {
+        let suspects = self.announcements.iter().filter(|(name, announcement)| {
+            self.holder.held(name).is_some_and(|installed| installed.version == announcement.version)
+                && announcement.acknowledged_at.is_none_or(|at| at.elapsed() < PROBATION)
+        });
+        let request = async {
+            let client = connect()?;
+            for (name, Announcement { version, revisions, .. }) in suspects {
+                let detail = format!("with version {version} of `{name}`, {detail}");
+                while !self.acknowledge(&client, ReceiptStage::Failed, &[*revisions], &detail).await? {
+                    sleep(FAILURE_RETRY).await;
+                }
+            }
+            Ok(())
+        };
+        send_before_exit("the failure", FAILURE_TIMEOUT, request).await;
+    }
+
+    /// Fails before the application starts if the token cannot acknowledge. A successful watch does not prove that it
+    /// can, because an admin's token may watch any consumer's feed.
+    pub(super) async fn check_token(&self, client: &Client) -> Result<(), Error> {
+        if self.identity.consumer.is_none() || self.has_watched {
+            return Ok(());
+        }
+        match client.subscribe(SubscribeOptions::default()).checkpoint().await {
+            Err(Error::Refused(refused)) if refused.code == "invalid_request" => Err(Error::Refused(refused)),
+            // The watch will hit any other error too, and retries where that helps.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns true if the cluster accepted it or there was nothing to send.
+    pub(super) async fn acknowledge(
+        &self,
+        client: &Client,
+        stage: ReceiptStage,
+        revisions: &[(u64, u64)],
+        detail: &str,
+    ) -> Result<bool, AgentError> {
+        if !self.identity.acknowledges {
+            return Ok(true);
+        }
+        let detail = printable(detail);
+        for ranges in revisions.chunks(ACK_RANGES) {
+            let ranges = ranges.iter().map(|(first, last)| *first..=*last);
+            match client.acknowledge_as(&self.identity.instance, stage, ranges, &detail).await {
+                Ok(_) => {}
+                Err(error) if error.is_transient() => {
+                    tracing::warn!(%error, "failed to send the acknowledgement; will retry");
+                    return Ok(false);
+                }
+                // A retry would be refused too.
+                Err(Error::Refused(refused)) => {
+                    tracing::warn!(
+                        code = refused.code,
+                        "the cluster refused an acknowledgement: {}",
+                        refused.message
+                    );
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(true)
+    }
+
+    /// How long to delay the acknowledgement, which may retire the old login. Zero if that login is already revoked.
+    pub(super) fn grace(&self, name: &str, pending: &PendingWork) -> Duration {
+        let needs_acknowledgement = !pending.revisions.is_empty() || self.skipped.is_some();
+        if self.identity.acknowledges && needs_acknowledgement && !pending.has_ended_behind() {
+            self.holder.grace(name)
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
+async fn send_before_exit(
+    subject: &str,
+    limit: Duration,
+    request: impl Future<Output = Result<(), AgentError>>,
+) {
+    match timeout(limit, request).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!("failed to report {subject} to the cluster: {}", error.chain()),
+        Err(_) => tracing::warn!("failed to report {subject} to the cluster: no response within {limit:?}"),
+    }
+}
+
+/// The cluster refuses a detail that is too long or has control characters, such as the colours in a hook's output.
+fn printable(detail: &str) -> String {
+    let mut text = detail.replace(char::is_control, " ");
+    while text.len() > TEXT_BYTES {
+        text.pop();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_detail_is_cleaned_so_that_the_cluster_accepts_it() {
+        assert_eq!(printable("\u{1b}[31mrefused\r"), " [31mrefused ");
+        assert_eq!(printable(&"é".repeat(TEXT_BYTES)).len(), TEXT_BYTES);
+    }
+}

@@ -1,0 +1,187 @@
+//! Tracks the pending work for one credential, derived from the feed.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use client::v1::{Event, EventKind, Snapshot};
+use tokio::time::Instant;
+
+use super::value::Value;
+
+/// Bounds of the retry backoff.
+const RETRY_MIN: Duration = Duration::from_secs(2);
+pub const RETRY_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Default)]
+pub struct PendingWork {
+    /// Events to acknowledge.
+    pub revisions: BTreeSet<u64>,
+    /// The newest version seen in the feed.
+    pub current: Option<u32>,
+    /// Versions that are revoked or on hold.
+    pub gone: BTreeSet<u32>,
+    /// The version that `current` has replaced.
+    pub previous: Option<u32>,
+    /// The version previously in use, either here or, if this instance has just started, at the other instances.
+    pub left: Option<u32>,
+    /// Whether this instance started with a version that has no predecessor.
+    pub replaces_nothing: bool,
+    /// Whether the last event has not been processed yet.
+    pub is_new: bool,
+    /// Whether the installed version must be compared with the cluster's.
+    pub is_unsure: bool,
+    /// A value whose installation failed.
+    pub value: Option<Value>,
+    pub failures: u32,
+    pub retry_at: Option<Instant>,
+    /// Whether the value is installed, but the grace period for the previous one is still running.
+    pub has_grace: bool,
+    /// The failure that was acknowledged.
+    pub acknowledged_failure: Option<String>,
+}
+
+impl PendingWork {
+    pub fn new() -> Self {
+        Self { is_new: true, ..Self::default() }
+    }
+
+    pub fn observe(&mut self, event: &Event) {
+        self.renew();
+        self.revisions.insert(event.revision);
+        let version = event.version;
+        match event.kind() {
+            EventKind::CredentialRotated | EventKind::CredentialRestored => {
+                self.gone.remove(&version);
+                self.previous = self.current.replace(version);
+            }
+            EventKind::CredentialRevoked => {
+                self.gone.insert(version);
+                self.current = self.current.filter(|current| *current != version);
+            }
+            EventKind::HoldLifted => drop(self.gone.remove(&version)),
+            EventKind::GrantEnded | EventKind::Unspecified => self.is_unsure = true,
+        }
+    }
+
+    /// Applies a snapshot. `installed` is the installed version.
+    pub fn observe_snapshot(&mut self, credential: &str, snapshot: &Snapshot, installed: Option<u32>) {
+        self.renew();
+        let rows = || snapshot.versions.iter().filter(|row| row.credential == credential);
+        self.current = rows().filter(|row| row.state == "active").map(|row| row.version).next_back();
+        self.previous = rows().filter(|row| row.state == "tainted").map(|row| row.version).next_back();
+        // Snapshots omit revoked versions.
+        let is_valid = |installed: &u32| rows().any(|row| row.version == *installed && row.state != "held");
+        self.gone = installed.into_iter().filter(|installed| !is_valid(installed)).collect();
+    }
+
+    fn renew(&mut self) {
+        (self.is_new, self.value, self.failures, self.acknowledged_failure) = (true, None, 0, None);
+    }
+
+    /// Records the switch from the `installed` version to `version`.
+    pub fn note_switch(&mut self, installed: Option<u32>, version: u32) {
+        if installed != Some(version) {
+            self.left = installed.or(self.previous);
+            self.replaces_nothing = self.left.is_none();
+        }
+    }
+
+    /// Whether the previous version is invalid or never existed, so that nothing can still be using it.
+    pub fn has_ended_behind(&self) -> bool {
+        self.replaces_nothing || self.left.is_some_and(|left| self.gone.contains(&left))
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        !self.is_new && self.retry_at.is_none_or(|at| at > Instant::now())
+    }
+
+    pub fn try_later(&mut self) {
+        self.failures += 1;
+        self.retry_at = Some(Instant::now() + backoff(self.failures));
+    }
+}
+
+pub fn backoff(failures: u32) -> Duration {
+    RETRY_MIN.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(RETRY_MAX)
+}
+
+/// Merges consecutive revisions into inclusive ranges.
+pub fn ranges(revisions: &BTreeSet<u64>) -> Vec<(u64, u64)> {
+    let mut ranges: Vec<(u64, u64)> = Vec::new();
+    for revision in revisions {
+        match ranges.last_mut() {
+            Some((_, last)) if *last + 1 == *revision => *last = *revision,
+            Some(_) | None => ranges.push((*revision, *revision)),
+        }
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use client::v1::VersionStanding;
+
+    use super::*;
+
+    fn after(events: &[(EventKind, u32)]) -> PendingWork {
+        let mut pending = PendingWork::new();
+        for (revision, (kind, version)) in (1..).zip(events) {
+            let event = Event { revision, kind: (*kind).into(), version: *version, ..Event::default() };
+            pending.observe(&event);
+        }
+        pending
+    }
+
+    #[test]
+    fn only_the_newest_valid_version_counts() {
+        use EventKind::{
+            CredentialRestored as Restored, CredentialRevoked as Revoked, CredentialRotated as Rotated,
+        };
+        let pending = after(&[(Rotated, 2), (Revoked, 1), (Rotated, 3), (Revoked, 2)]);
+        assert_eq!((pending.current, ranges(&pending.revisions)), (Some(3), vec![(1, 4)]));
+        let pending = after(&[(Rotated, 2), (Revoked, 2), (Restored, 1)]);
+        assert_eq!((pending.current, pending.gone.contains(&2)), (Some(1), true));
+        let pending = after(&[(Rotated, 2), (Revoked, 2)]);
+        assert_eq!(pending.current, None, "no valid version is left");
+        let mut pending = after(&[(Revoked, 1), (Rotated, 3)]);
+        pending.left = Some(2);
+        assert!(!pending.has_ended_behind(), "only an older version was revoked");
+        pending.left = Some(1);
+        assert!(pending.has_ended_behind());
+        let pending = after(&[(Revoked, 2), (EventKind::HoldLifted, 2)]);
+        assert!(pending.gone.is_empty());
+    }
+
+    #[test]
+    fn a_new_instance_has_a_grace_period_only_while_two_versions_overlap() {
+        use EventKind::{CredentialRevoked as Revoked, CredentialRotated as Rotated};
+        let events = [(Rotated, 1), (Rotated, 2), (Revoked, 1)];
+        for (seen, version, overlaps) in [(1, 1, false), (2, 2, true), (3, 2, false)] {
+            let mut pending = after(&events[..seen]);
+            pending.note_switch(None, version);
+            assert_eq!(pending.has_ended_behind(), !overlaps, "after {seen} events");
+        }
+    }
+
+    #[test]
+    fn versions_missing_from_a_snapshot_are_invalid() {
+        let row =
+            |version, state: &str| VersionStanding { credential: "a".into(), version, state: state.into() };
+        let snapshot =
+            Snapshot { revision: 9, versions: vec![row(2, "tainted"), row(3, "active"), row(4, "held")] };
+        for (installed, is_gone) in [(1, true), (2, false), (3, false), (4, true)] {
+            let mut pending = PendingWork::new();
+            pending.observe_snapshot("a", &snapshot, Some(installed));
+            assert_eq!(
+                (pending.current, pending.gone.contains(&installed)),
+                (Some(3), is_gone),
+                "{installed}"
+            );
+        }
+    }
+
+    #[test]
+    fn consecutive_revisions_merge_and_backoff_is_capped() {
+        assert_eq!(ranges(&[1, 2, 3, 7, 9, 10].into()), [(1, 3), (7, 7), (9, 10)]);
+        assert_eq!((backoff(1), backoff(60)), (RETRY_MIN, RETRY_MAX));
+    }
+}

@@ -1,0 +1,45 @@
+//! The interface between the feed follower and the destination of values: the agent's files, or the child process
+//! of `revolve exec`.
+
+use std::time::Duration;
+
+use crate::{AgentError, error::SinkError, value::Value};
+
+pub trait ValueSink {
+    fn credentials(&self) -> Vec<String>;
+
+    /// Returns the installed version of a credential, if any.
+    fn held(&self, credential: &str) -> Option<InstalledValue>;
+
+    /// Whether the application lacks a usable value of this credential.
+    fn is_missing(&self, credential: &str) -> bool;
+
+    /// Whether an application depends on this process. Until one does, a permanent error terminates the process.
+    fn is_serving(&self) -> bool;
+
+    /// Stores the values that were missing before any of them is installed, because an application can start only when
+    /// it has all of them. Fails only if the configuration does not match the values.
+    async fn stage(&mut self, values: &[&Value]) -> Result<(), AgentError>;
+
+    /// Installs a value. A retry resumes at the failed step. The error goes into the acknowledgement.
+    async fn take(&mut self, value: &Value) -> Result<(), SinkError>;
+
+    /// Withdraws a revoked value that has no successor. Idempotent.
+    async fn lose(&mut self, credential: &str) -> Result<(), SinkError>;
+
+    /// Whether a change briefly interrupts the application.
+    fn interrupts(&self, credential: &str) -> bool;
+
+    /// How long the application may still use the previous version.
+    fn grace(&self, credential: &str) -> Duration;
+
+    /// Records that every event up to `cursor` is acknowledged, and when the cluster last confirmed the values in use.
+    fn note_place(&mut self, cursor: u64, confirmed_ms: u64);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InstalledValue {
+    pub version: u32,
+    /// Whether the application has switched to this version.
+    pub is_in_use: bool,
+}
