@@ -62,7 +62,7 @@ pub async fn run(app: &App, args: Args) -> Outcome {
 async fn names_in_use(app: &App) -> Result<BTreeSet<String>, CommandError> {
     let mut names = BTreeSet::new();
     for kind in [Kind::Identity, Kind::Credential, Kind::Schedule] {
-        let found = super::query::all(&app.client()?, kind).await?;
+        let found = query::all(&app.client()?, kind).await?;
         names.extend(found.iter().filter_map(|row| Some(row.key()?.1.to_owned())));
     }
     Ok(names)

@@ -110,7 +110,7 @@ pub async fn run(flags: &Flags, args: Args) -> Outcome {
             signals.obey(&gate, &stop, drains),
             notify_ready,
             systemd::feed_watchdog(),
-            keep_access(&app, &state)
+            keep_access(&*app, &state)
         );
     };
     tokio::select! {
