@@ -42,7 +42,7 @@ pub async fn run(app: &App, verb: Verb) -> Outcome {
         },
     };
     let suggestion = TemplateSuggestion::from(&app.client()?.suggest_template(request).await?);
-    let template = suggestion.template.as_ref().ok_or_else(resource::unknown_answer)?;
+    let template = suggestion.template.as_ref().ok_or_else(crate::query::unknown_answer)?;
     app.output.text(template, &yaml(template)?)?;
     let dropped =
         if suggestion.dropped.is_empty() { "nothing".to_owned() } else { suggestion.dropped.join(", ") };
