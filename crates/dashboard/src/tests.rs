@@ -1,9 +1,6 @@
 //! HTTP tests of the dashboard's routes and sign-in.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use axum::{
     Router,

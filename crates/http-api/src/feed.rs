@@ -107,7 +107,7 @@ async fn read(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response,
     let service = feed::Service::new(Arc::clone(&context));
     let wants_stream = accepts(&raw.headers, EVENT_STREAM);
     let last_seen = last_event_id(&raw.headers)?;
-    let mut request = raw.request::<FeedPlace, PollOptions>().await?;
+    let mut request = raw.request::<FeedPlace, PollMessage>().await?.map(|message| message.0);
     let instance = request.get_mut().instance.take();
     name_instance(&mut request, instance)?;
     if let Some(last_seen) = last_seen.filter(|_| wants_stream) {
@@ -131,7 +131,7 @@ async fn read(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response,
 async fn start(context: Arc<ServiceContext>, raw: RawRequest) -> Result<Response, Problem> {
     let wants_jwt = accepts(&raw.headers, JWT);
     let cached_tag = raw.headers.get(header::IF_NONE_MATCH).cloned();
-    let request = raw.request::<FeedPlace, PollOptions>().await?;
+    let request = raw.request::<FeedPlace, PollMessage>().await?.map(|message| message.0);
     let (snapshot, subscription) = feed::Service::new(Arc::clone(&context)).start(request).await?;
     let tag = format!("\"{}-{subscription}\"", snapshot.revision);
     let tag = HeaderValue::try_from(tag).map_err(|error| Problem::malformed(error.to_string()))?;
@@ -185,20 +185,24 @@ impl Ask<Answer> for Acknowledgement {
     }
 }
 
-impl Ask<PollOptions> for FeedPlace {
-    fn into_message(self) -> Result<PollOptions, FieldError> {
+/// Both `Ask` and `PollOptions` belong to other crates, so the conversion needs a local type.
+#[derive(Default)]
+struct PollMessage(PollOptions);
+
+impl Ask<PollMessage> for FeedPlace {
+    fn into_message(self) -> Result<PollMessage, FieldError> {
         let wait = Duration::from_millis(self.wait.unwrap_or_default().0);
         if wait > WAIT {
             return Err(FieldError::new("wait", format!("must be at most `{}s`", WAIT.as_secs())));
         }
         let consumer = self.consumer.unwrap_or_default();
         let watch = v1::WatchRequest { after_revision: self.after, heartbeat_ms: 0, consumer, all: self.all };
-        Ok(PollOptions {
+        Ok(PollMessage(PollOptions {
             watch,
             wait,
             limit: self.limit.unwrap_or(EVENTS).clamp(1, EVENTS),
             instance: self.instance,
-        })
+        }))
     }
 }
 
@@ -251,7 +255,8 @@ fn frame(message: &Message, context: &ServiceContext) -> Bytes {
     // Compact JSON contains no line breaks, which would end the event.
     let data = if let FeedMessage::Heartbeat(Heartbeat { at, .. }) = message {
         let log_failure = |error| tracing::warn!(%error, "failed to sign the checkpoint of a heartbeat");
-        let checkpoint = feed::checkpoint(context, revision, Time(at.0)).map_err(log_failure).ok();
+        let checkpoint =
+            feed::checkpoint::checkpoint(context, revision, Time(at.0)).map_err(log_failure).ok();
         serde_json::to_string(&Beat { heartbeat: message, checkpoint })
     } else {
         serde_json::to_string(&message)

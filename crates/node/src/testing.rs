@@ -77,7 +77,7 @@ impl FakeCluster {
         outcome
     }
 
-    pub(crate) fn proposed(&self) -> Vec<(String, Command)> {
+    pub fn proposed(&self) -> Vec<(String, Command)> {
         self.proposed.lock().unwrap().clone()
     }
 
@@ -161,7 +161,7 @@ impl Operations for FakeCluster {
 }
 
 /// A runtime whose `sleep` advances the fake clock instead of waiting.
-pub(crate) struct InstantRuntime(pub(crate) Arc<FakeCluster>);
+pub struct InstantRuntime(pub Arc<FakeCluster>);
 
 impl Runtime for InstantRuntime {
     fn now(&self) -> Time {

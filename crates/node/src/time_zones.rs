@@ -29,7 +29,7 @@ impl Zones for BundledTimeZones {
 }
 
 /// The rules that the cluster has agreed on, or else the bundled ones.
-pub struct ClusterTimeZones<'a>(pub(crate) &'a State);
+pub struct ClusterTimeZones<'a>(pub &'a State);
 
 impl Zones for ClusterTimeZones<'_> {
     fn rules(&self, zone: &str) -> Option<&[u8]> {

@@ -13,7 +13,7 @@ use super::{
     route::{JSON, Route, text},
     schemas::reference,
 };
-use crate::{DESCRIPTION, KEYS, WEBHOOK_KEYS, monitoring as node, problem::Problem, scim, status_list};
+use crate::{DESCRIPTION, KEYS, WEBHOOK_KEYS, monitoring, problem::Problem, scim, status_list};
 
 const OK: StatusCode = StatusCode::OK;
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -35,7 +35,7 @@ fn health() -> Vec<Route> {
         )
     };
     let metrics = Route::new("GET", "/metrics", "get_metrics", "Get this node's metrics");
-    let metrics = metrics.answers(OK, node::OPEN_METRICS, text("OpenMetrics"));
+    let metrics = metrics.answers(OK, monitoring::OPEN_METRICS, text("OpenMetrics"));
     let refused = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE];
     vec![
         probe("/livez", "check_liveness", "Check that this node works"),

@@ -9,7 +9,7 @@ use model::refusal::Code;
 use validate::{resolve, validate};
 
 use super::*;
-use crate::{self, monitoring as node, tests::Api};
+use crate::{monitoring, tests::Api};
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
@@ -41,8 +41,9 @@ fn every_schema_is_used_under_a_name_that_does_not_depend_on_others() {
 #[tokio::test]
 async fn the_description_has_the_routes_of_the_router_and_no_others() {
     let api = Api::new();
-    let mut served: BTreeSet<_> = paths(&node::handlers()).into_iter().map(|path| ("GET", path)).collect();
-    for path in paths(&http::api(&api.node.context)) {
+    let mut served: BTreeSet<_> =
+        paths(&monitoring::handlers()).into_iter().map(|path| ("GET", path)).collect();
+    for path in paths(&crate::api(&api.node.context)) {
         for method in METHODS {
             let response = api.respond("admin", method, &filled(&path, "nothing"), None, &[]).await;
             if response.status() != StatusCode::METHOD_NOT_ALLOWED {
@@ -80,7 +81,7 @@ async fn every_response_is_described() {
     let (api, description) = (Api::new(), description());
     api.hold();
     let mut codes = BTreeSet::new();
-    let of_node = paths(&node::handlers());
+    let of_node = paths(&monitoring::handlers());
     for (method, path) in routes(&description).into_iter().filter(|(_, path)| !of_node.contains(path)) {
         let described = &description["paths"][&path][method.to_lowercase()];
         let names = ["nothing", "No%20Name", "orders-db", "gate", "rev-1", "rot-9", "grant-9"];
@@ -173,7 +174,7 @@ async fn check(description: &Value, described: &Value, response: Response) -> Re
 }
 
 fn description() -> Value {
-    describe(&http::operations::all())
+    describe(&crate::operations::all())
 }
 
 /// Returns all routes, with reads first and deletions last.

@@ -50,8 +50,8 @@ pub(super) async fn commit(
     let state = call.local_state();
     let Some(row) = state.consumers().get(consumer) else { return Ok(()) };
     let to = Recipient { state: &state, row, stream };
-    note_companions(call, leases, to, request);
-    let Sorted { received, failed, verified, transient } = sort(call, leases, to, request);
+    note_companions(leases, to, request);
+    let Sorted { received, failed, verified, transient } = sort(leases, to, request);
     record(call, consumer, Receipt::Received, &received).await?;
     for (range, detail) in failed {
         tracing::warn!(%consumer, revision = range.1, why = detail, "a receiver rejected an event");
@@ -83,7 +83,7 @@ pub(super) async fn record(
 }
 
 /// Keeps the results for companion tokens in memory only, because the event's primary token is still unacknowledged.
-fn note_companions(call: &Call, leases: &Leases, to: Recipient<'_>, request: &Answers) {
+fn note_companions(leases: &Leases, to: Recipient<'_>, request: &Answers) {
     let is_open = |jti: &&String| {
         matches!(TokenId::read(jti, to), Some(TokenId::Companion(revision))
             if to.state.events().get(&revision).is_some() && !to.row.received.contains(revision))
@@ -93,7 +93,7 @@ fn note_companions(call: &Call, leases: &Leases, to: Recipient<'_>, request: &An
     leases.set(request.taken.iter().filter(is_open).cloned().collect(), Lease::Taken);
 }
 
-fn sort(call: &Call, leases: &Leases, to: Recipient<'_>, request: &Answers) -> Sorted {
+fn sort(leases: &Leases, to: Recipient<'_>, request: &Answers) -> Sorted {
     let Recipient { state, row, stream } = to;
     let (mut sorted, pending_snapshot) = (Sorted::default(), row.needs_snapshot.then(|| to.coverage()));
     let acknowledged = request.taken.iter().map(|jti| (jti, None));

@@ -18,17 +18,17 @@ pub struct Limits {
     pub period_floor: Span,
     /// The maximum number of concurrent calls. Reads and writes each get this many slots, so that readers cannot starve
     /// writers. Streams are not counted.
-    pub(crate) calls: usize,
+    pub calls: usize,
     /// The maximum number of reads, and of writes, that wait for a slot.
-    pub(crate) waiting: usize,
+    pub waiting: usize,
     /// How long a call may wait for a slot.
     pub wait: Duration,
     pub streams: usize,
-    pub(crate) streams_per_token: usize,
+    pub streams_per_token: usize,
     /// How long a reader may take to accept the next message before its stream is closed.
-    pub(crate) send_timeout: Duration,
+    pub send_timeout: Duration,
     /// How long deliveries and receipts are batched for one log entry.
-    pub(crate) feed_linger: Duration,
+    pub feed_linger: Duration,
     /// The addresses that webhooks may point to.
     pub reach: Reach,
     /// How often each target's sessions and rights are sampled.

@@ -198,7 +198,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
 
 /// Connection details that are attached to each request as an extension.
 #[derive(Clone)]
-pub(super) struct ConnectionInfo {
+pub struct ConnectionInfo {
     pub(super) state: Arc<ConnectionState>,
     pub(super) certificate: Option<Chain>,
     pub(super) address: Option<IpAddr>,

@@ -36,7 +36,7 @@ pub(super) async fn watch_audit(
     Ok(())
 }
 
-pub(crate) async fn verify_audit(
+pub async fn verify_audit(
     call: &Call,
     _: v1::VerifyAuditRequest,
 ) -> Result<v1::VerifyAuditResponse, CallError> {

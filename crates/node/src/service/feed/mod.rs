@@ -1,6 +1,6 @@
 //! The feed, which notifies consumers of changes and accepts their receipts.
 
-mod checkpoint;
+pub mod checkpoint;
 mod cursor;
 mod instance;
 mod poll;
@@ -20,7 +20,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::{FieldError, v1};
 pub(crate) use checkpoint::Checkpoints;
-pub use checkpoint::{checkpoint, sign_list};
+pub use checkpoint::sign_list;
 use model::{access::token::Role, caps, command::Answer, name::ConsumerName, refusal::Code};
 pub use poll::PollOptions;
 pub(crate) use poll::PollResult;
@@ -230,7 +230,7 @@ fn view_of(caller: &Caller, request: &v1::WatchRequest) -> Result<View, CallErro
     }
 }
 
-fn own_consumer(caller: &Caller) -> Result<ConsumerName, CallError> {
+pub fn own_consumer(caller: &Caller) -> Result<ConsumerName, CallError> {
     let unbound = || CallError::refused(Code::ConsumerBinding, "the token does not belong to a consumer");
     caller.consumer.clone().ok_or_else(unbound)
 }
